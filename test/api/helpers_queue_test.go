@@ -1,0 +1,178 @@
+// Callers of a test that wait for a lock in its FairQueue.
+
+package api_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/require"
+
+	"github.com/bsm/redislock"
+	"github.com/bsm/redislock/internal/redistest"
+)
+
+func fair() *redislock.Options {
+	return &redislock.Options{RetryStrategy: redislock.FairQueue()}
+}
+
+// reader returns the options of a reader that waits for its turn.
+func reader() *redislock.Options {
+	return &redislock.Options{Shared: true, RetryStrategy: redislock.FairQueue()}
+}
+
+// A line is the callers that wait for a lock, in the order in which they have joined.
+type line struct {
+	t       testing.TB
+	node    redis.Cmdable // a client of the server that has the queue
+	key     string
+	inRedis string // the key as the server knows it
+	results chan result
+}
+
+// A result is what Obtain has returned to a caller in a line.
+type result struct {
+	name string // of the caller
+	lock *redislock.Lock
+	err  error
+	at   time.Time
+}
+
+func newLine(t testing.TB, node redis.Cmdable, key string) *line {
+	return &line{t: t, node: node, key: key, inRedis: key, results: make(chan result, 100)}
+}
+
+// join lets a caller wait for the lock, and returns when the caller is in the queue.
+func (l *line) join(ctx context.Context, locker *redislock.Client, name string, opt *redislock.Options) {
+	l.t.Helper()
+	before := l.length()
+	go func() {
+		lock, err := locker.Obtain(ctx, l.key, ttl, opt)
+		l.results <- result{name, lock, err, time.Now()}
+	}()
+	l.awaitLength(before + 1)
+}
+
+// joinMany lets 20 callers join. Each client has its share of them.
+func (l *line) joinMany(lockers ...*redislock.Client) {
+	l.t.Helper()
+	for i := range 20 {
+		l.join(l.t.Context(), lockers[i%len(lockers)], fmt.Sprint(i), fair())
+	}
+}
+
+// next returns the result of the next caller that stops waiting.
+func (l *line) next() result {
+	l.t.Helper()
+	select {
+	case r := <-l.results:
+		return r
+	case <-time.After(patience):
+		require.FailNow(l.t, "all callers go on waiting")
+		panic("unreachable")
+	}
+}
+
+// requireServed releases lock, and requires that the callers get it in this order, each long before
+// a TTL has passed. Callers that hold the lock together are in one string, separated by spaces. The
+// last of them to release it hands it to those in the next string.
+func (l *line) requireServed(lock *redislock.Lock, groups ...string) {
+	l.t.Helper()
+	ctx := l.t.Context()
+	for _, group := range groups {
+		released := time.Now()
+		require.NoError(l.t, lock.Release(ctx))
+
+		var names []string
+		var locks []*redislock.Lock
+		for range strings.Fields(group) {
+			served := l.next()
+			require.NoError(l.t, served.err)
+			require.Less(l.t, served.at.Sub(released), ttl/4)
+			names = append(names, served.name)
+			locks = append(locks, served.lock)
+		}
+		require.ElementsMatch(l.t, strings.Fields(group), names)
+
+		lock = locks[0]
+		for _, other := range locks[1:] {
+			require.NoError(l.t, lock.Refresh(ctx, ttl, nil))
+			require.NoError(l.t, other.Release(ctx))
+		}
+		require.Empty(l.t, l.results, "the next callers have to wait")
+	}
+	require.NoError(l.t, lock.Release(ctx))
+}
+
+// requirePrompt requires that the callers of joinMany are served in order, and that each learns of
+// its turn at once. If only a heartbeat a second told them, it would take about six seconds.
+func (l *line) requirePrompt(lock *redislock.Lock) {
+	l.t.Helper()
+	var names []string
+	for i := range 20 {
+		names = append(names, fmt.Sprint(i))
+	}
+	start := time.Now()
+	l.requireServed(lock, names...)
+	require.Less(l.t, time.Since(start), 5*time.Second)
+}
+
+// length returns how many callers are in the queue.
+func (l *line) length() int {
+	l.t.Helper()
+	n, err := l.node.ZCard(l.t.Context(), redistest.Beside(l.inRedis, "queue")).Result()
+	require.NoError(l.t, err)
+	return int(n)
+}
+
+func (l *line) awaitLength(n int) {
+	l.t.Helper()
+	require.Eventually(l.t, func() bool { return l.length() == n }, patience, time.Millisecond)
+}
+
+// awaitReachable waits until messages can wake n callers.
+func (l *line) awaitReachable(n int) {
+	l.t.Helper()
+	l.awaitEntries(n, func(entry string) bool {
+		return strings.Contains(entry, "redislock:") // the name of the caller's channel
+	})
+}
+
+// awaitAlive waits until n callers count as alive for another one and a half seconds.
+func (l *line) awaitAlive(n int) {
+	l.t.Helper()
+	l.awaitEntries(n, func(entry string) bool {
+		var limit, ttl, until int64
+		_, _ = fmt.Sscan(entry, &limit, &ttl, &until)
+		return until > time.Now().Add(1500*time.Millisecond).UnixMicro()
+	})
+}
+
+// awaitEntries waits until the server has n entries of callers that meet a condition.
+func (l *line) awaitEntries(n int, condition func(entry string) bool) {
+	l.t.Helper()
+	require.Eventually(l.t, func() bool {
+		entries, err := l.node.HVals(l.t.Context(), redistest.Beside(l.inRedis, "waiters")).Result()
+		count := 0
+		for _, entry := range entries {
+			if condition(entry) {
+				count++
+			}
+		}
+		return err == nil && count == n
+	}, patience, time.Millisecond)
+}
+
+// awaitSubscribers waits until n clients are subscribed to a server, to wait for its messages.
+func awaitSubscribers(t testing.TB, rdb *redis.Client, n int) {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		channels, err1 := rdb.PubSubChannels(t.Context(), "*redislock:*").Result()
+		ofCluster, err2 := rdb.PubSubShardChannels(t.Context(), "*redislock:*").Result()
+		return err1 == nil && err2 == nil && len(channels)+len(ofCluster) == n
+	}, patience, time.Millisecond)
+}
