@@ -14,23 +14,23 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/alicebob/miniredis/v2"
 	"github.com/redis/go-redis/v9"
 
 	"github.com/bsm/redislock"
-	"github.com/bsm/redislock/internal/redistest"
 )
 
 // connect stands for redis.NewClient with the address of your server. The examples
 // run on an embedded one.
 func connect() (client *redis.Client, closeClient func()) {
-	addr, stop, err := redistest.RunEmbedded()
+	server, err := miniredis.Run()
 	if err != nil {
 		log.Fatal(err)
 	}
-	client = redis.NewClient(&redis.Options{Addr: addr})
+	client = redis.NewClient(&redis.Options{Addr: server.Addr()})
 	return client, func() {
 		_ = client.Close()
-		stop()
+		server.Close()
 	}
 }
 
@@ -136,8 +136,10 @@ func ExampleFairQueue() {
 			done <- struct{}{}
 		}()
 		// For this example only: each asks after the one before it.
-		if err := redistest.AwaitQueue(ctx, client, "my-key", i+1); err != nil {
-			log.Fatalln(err)
+		for info := (redislock.Info{}); len(info.Waiters) <= i; time.Sleep(time.Millisecond) {
+			if info, err = locker.Inspect(ctx, "my-key"); err != nil {
+				log.Fatalln(err)
+			}
 		}
 	}
 	if err := lock.Release(ctx); err != nil {
@@ -476,10 +478,10 @@ func Example_onceAnInterval() {
 	defer closeClient()
 	ctx := context.Background()
 
-	// A bit less than the interval, so that the next run does not come too early.
-	opt := &redislock.Options{HoldAtLeast: 55 * time.Minute}
+	// Half of the interval. The other half allows for a run that starts late.
+	opt := &redislock.Options{HoldAtLeast: 30 * time.Minute}
 	hourly := func(machine string) {
-		err := redislock.New(client).Do(ctx, "report", time.Minute, opt, func(context.Context) error {
+		err := redislock.New(client).Do(ctx, "report", 30*time.Minute, opt, func(context.Context) error {
 			fmt.Println(machine, "writes the report")
 			return nil
 		})

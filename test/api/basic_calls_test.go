@@ -1,3 +1,5 @@
+// Obtain, ObtainMulti, Do and WithPrefix, while Redis is well.
+
 package api_test
 
 import (
@@ -287,7 +289,7 @@ func TestDo_contextEndsMeanwhile(t *testing.T) {
 func TestDo_releaseFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var down atomic.Bool
-		rdb := redistest.Simulated(t, once)
+		rdb := redistest.Simulated(t, withoutRetries)
 		rdb.AddHook(redistest.FailWhile(&down, errors.New("down")))
 		var logged bytes.Buffer
 		opt := &redislock.Options{Logger: logTo(&logged)}
@@ -366,8 +368,8 @@ func TestWithPrefix(t *testing.T) {
 			o.Username = service
 			o.Password = "secret"
 		})
-		var diary diary
-		locker := redislock.New(rdb).WithPrefix(service).WithPrefix(":").WithObserver(&diary)
+		var recorded recordingObserver
+		locker := redislock.New(rdb).WithPrefix(service).WithPrefix(":").WithObserver(&recorded)
 
 		for key, opt := range kinds {
 			opt.Watchdog = watchdog
@@ -391,7 +393,7 @@ func TestWithPrefix(t *testing.T) {
 		assert.Equal(t, []string{"one", "two"}, several.Keys())
 		locks = append(locks, several)
 
-		for _, line := range diary.read() {
+		for _, line := range recorded.read() {
 			assert.NotContains(t, line, service, "observers get keys without the prefix")
 		}
 		_, err = redislock.New(rdb).Obtain(t.Context(), "plain", ttl, nil)

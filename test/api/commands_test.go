@@ -1,3 +1,5 @@
+// The commands that the library sends, and the permissions that they need.
+
 package api_test
 
 import (
@@ -6,8 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -21,35 +21,13 @@ import (
 	"github.com/bsm/redislock/internal/redistest"
 )
 
-// record returns a function that returns the names of the commands that a client has sent since its
-// last call.
-func record(rdb *redis.Client) (sent func() []string) {
-	var mu sync.Mutex
-	var names []string
-	rdb.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
-		mu.Lock()
-		for _, cmd := range cmds {
-			names = append(names, redistest.CommandName(cmd))
-		}
-		mu.Unlock()
-		return next()
-	}))
-	return func() []string {
-		mu.Lock()
-		defer mu.Unlock()
-		last := names
-		names = nil
-		return last
-	}
-}
-
 // An exclusive lock is taken by one plain command, whether Redis grants or refuses it. So is each
 // further try. The release is another command: DELEX where the server knows it, and otherwise a
 // script.
 func TestCommands_exclusive(t *testing.T) {
 	onBoth(t, func(t *testing.T, rdb *redis.Client) {
-		introduce(t, rdb, nil)
-		sent := record(rdb)
+		warmUp(t, rdb, nil)
+		sent := recordCommands(rdb)
 		lock := obtain(t, rdb, nil)
 		assert.Equal(t, []string{"set"}, sent())
 
@@ -78,13 +56,13 @@ func TestCommands_slowLink(t *testing.T) {
 			t.Run(fmt.Sprint(name, " ", delay), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					rdb := redistest.Simulated(t)
-					introduce(t, rdb, &opt)
+					warmUp(t, rdb, &opt)
 					rdb.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
 						time.Sleep(delay)
 						defer time.Sleep(delay)
 						return next()
 					}))
-					sent := record(rdb)
+					sent := recordCommands(rdb)
 					for range 5 {
 						require.NoError(t, obtain(t, rdb, &opt).Release(t.Context()))
 					}
@@ -305,13 +283,13 @@ func FuzzValues(f *testing.F) {
 		for _, opt := range []redislock.Options{{}, {FenceKey: fence}, {Limit: 2}, {Shared: true}} {
 			opt.RetryStrategy = redislock.FairQueue()
 			lock := obtain(opt)
-			line := newLine(t, rdb, key)
-			line.join(ctx, redislock.New(rdb), "waiter", &redislock.Options{
+			waiters := newWaiterGroup(t, rdb, key)
+			waiters.join(ctx, redislock.New(rdb), "waiter", &redislock.Options{
 				Metadata:      metadata,
 				RetryStrategy: redislock.FairQueue(),
 			})
 			require.NoError(t, lock.Release(ctx))
-			next := line.next()
+			next := waiters.next()
 			require.NoError(t, next.err)
 			require.Equal(t, metadata, next.lock.Metadata())
 			require.NoError(t, next.lock.Release(ctx))
@@ -324,29 +302,12 @@ func FuzzValues(f *testing.F) {
 // them.
 const ofUpstream = "evalsha eval mget msetnx mset del pexpire pttl getrange "
 
-// permit creates a user of a server who may run only the given commands, on keys that begin with
-// "lock".
-func permit(t *testing.T, server *redistest.Server, commands string) {
-	t.Helper()
-	user := []any{"acl", "setuser", "app", "on", ">secret", "~lock*", "&*"}
-	for command := range strings.FieldsSeq(commands) {
-		user = append(user, "+"+command)
-	}
-	require.NoError(t, server.Client().Do(t.Context(), user...).Err())
-}
-
-// asApp makes a client log in as the user of permit.
-func asApp(o *redis.Options) {
-	o.Username = "app"
-	o.Password = "secret"
-}
-
 // Exclusive locks need no other commands than upstream's. Otherwise, a rolling update would lock
 // out the new processes.
 func TestPermissions_exclusive(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	permit(t, server, ofUpstream)
+	createUser(t, server, ofUpstream)
 	admin := server.Client()
 	locker := redislock.New(server.Client(asApp))
 	for _, opt := range []redislock.Options{
@@ -375,7 +336,7 @@ func TestPermissions_exclusive(t *testing.T) {
 func TestPermissions_otherLocks(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	permit(t, server, ofUpstream+"get set incr time incrby pexpireat hget hset hdel zadd zrem zscore "+
+	createUser(t, server, ofUpstream+"get set incr time incrby pexpireat hget hset hdel zadd zrem zscore "+
 		"zcount zrange zrangebyscore zremrangebyscore pubsub publish subscribe ping")
 	admin := server.Client()
 	locker := redislock.New(server.Client(asApp))
@@ -396,11 +357,11 @@ func TestPermissions_otherLocks(t *testing.T) {
 		require.NoError(t, err, key)
 
 		ctx, cancel := context.WithCancel(t.Context())
-		line := newLine(t, admin, key)
-		line.join(ctx, locker, "waiter", fair())
-		line.awaitReachable(1)
+		waiters := newWaiterGroup(t, admin, key)
+		waiters.join(ctx, locker, "waiter", fair())
+		waiters.awaitReachable(1)
 		cancel()
-		require.ErrorIs(t, line.next().err, redislock.ErrNotObtained, key)
+		require.ErrorIs(t, waiters.next().err, redislock.ErrNotObtained, key)
 
 		require.NoError(t, lock.Release(t.Context()))
 		_, err = locker.Inspect(t.Context(), key)
@@ -425,7 +386,7 @@ func TestPermissions_severalNodes(t *testing.T) {
 
 	t.Run("Ring", func(t *testing.T) {
 		server := redistest.Start(t)
-		permit(t, server, ofUpstream+"ping")
+		createUser(t, server, ofUpstream+"ping")
 		ring := redis.NewRing(&redis.RingOptions{
 			Addrs:              map[string]string{"only": server.Addr},
 			Username:           "app",
@@ -442,7 +403,7 @@ func TestPermissions_severalNodes(t *testing.T) {
 	t.Run("Cluster", func(t *testing.T) {
 		cluster := redistest.StartCluster(t, false)
 		for _, master := range cluster.Masters {
-			permit(t, master, ofUpstream+"cluster|slots asking")
+			createUser(t, master, ofUpstream+"cluster|slots asking")
 		}
 		rdb := cluster.Client(func(o *redis.ClusterOptions) {
 			o.Username = "app"
@@ -460,9 +421,9 @@ func TestPermissions_severalNodes(t *testing.T) {
 func TestPermissions_oneKeyIsForbidden(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	permit(t, server, ofUpstream+"set")
+	createUser(t, server, ofUpstream+"set")
 	rdb := server.Client(asApp)
-	introduce(t, rdb, nil)
+	warmUp(t, rdb, nil)
 	_, err := redislock.Obtain(t.Context(), rdb, "other", ttl, nil)
 	require.ErrorContains(t, err, "NOPERM")
 	require.Zero(t, server.Calls("set"))
@@ -474,7 +435,7 @@ func TestPermissions_oneKeyIsForbidden(t *testing.T) {
 func TestPermissions_scriptsAreForbidden(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
-	permit(t, server, "set")
+	createUser(t, server, "set")
 	_, err := redislock.Obtain(t.Context(), server.Client(asApp), key, ttl, nil)
 	require.ErrorContains(t, err, "NOPERM")
 	requireGone(t, server.Client(), key)

@@ -23,11 +23,6 @@ import (
 	"github.com/bsm/redislock/internal/redistest"
 )
 
-// exactlyOnce makes a call try only once, also on a quorum.
-func exactlyOnce() *redislock.Options {
-	return &redislock.Options{RetryStrategy: redislock.LimitRetry(redislock.NoRetry(), 0)}
-}
-
 // A lock that was released stays taken for the rest of HoldAtLeast. Neither its token nor another
 // release frees it before.
 func TestHoldAtLeast(t *testing.T) {
@@ -79,7 +74,7 @@ func TestHoldAtLeast_passes(t *testing.T) {
 
 				if stays > 0 {
 					time.Sleep(stays - 1)
-					_, err = locker.Obtain(t.Context(), key, ttl, exactlyOnce())
+					_, err = locker.Obtain(t.Context(), key, ttl, singleTry())
 					assert.Equal(t, redislock.ErrNotObtained, err)
 					time.Sleep(time.Nanosecond)
 				}
@@ -103,15 +98,15 @@ func TestHoldAtLeast_queue(t *testing.T) {
 		opt.MaxWait = time.Hour
 		start := time.Now()
 		lock := obtain(t, rdb, opt)
-		line := newLine(t, rdb, key)
-		line.join(t.Context(), redislock.New(rdb), "before the release", opt)
+		waiters := newWaiterGroup(t, rdb, key)
+		waiters.join(t.Context(), redislock.New(rdb), "before the release", opt)
 		time.Sleep(time.Second)
 		require.NoError(t, lock.Release(t.Context()))
-		line.join(t.Context(), redislock.New(rdb), "after the release", opt)
-		line.join(t.Context(), redislock.New(rdb), "last", opt)
+		waiters.join(t.Context(), redislock.New(rdb), "after the release", opt)
+		waiters.join(t.Context(), redislock.New(rdb), "last", opt)
 
 		for i, name := range []string{"before the release", "after the release", "last"} {
-			served := line.next()
+			served := waiters.next()
 			require.NoError(t, served.err)
 			require.Equal(t, name, served.name)
 			assert.InDelta(t, time.Duration(i+1)*10*time.Second, time.Since(start), float64(200*time.Millisecond))
@@ -177,7 +172,7 @@ func TestHoldAtLeast_outOfMemory(t *testing.T) {
 // longer.
 func TestHoldAtLeast_outage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rdb := redistest.Simulated(t, once)
+		rdb := redistest.Simulated(t, withoutRetries)
 		var down atomic.Bool
 		rdb.AddHook(redistest.FailWhile(&down, io.EOF))
 		lock := obtain(t, rdb, &redislock.Options{HoldAtLeast: 20 * time.Second})
@@ -314,9 +309,9 @@ func TestHoldAtMost(t *testing.T) {
 			"holder":          nil,
 		} {
 			var logged bytes.Buffer
-			var tally tally
+			var tally countingObserver
 			start := time.Now()
-			got := counted(func() {
+			got := statsDuring(func() {
 				lock, err := locker.WithObserver(&tally).Obtain(t.Context(), key, ttl, &redislock.Options{
 					Watchdog:   watchdog,
 					HoldAtMost: atMost,
@@ -341,7 +336,7 @@ func TestHoldAtMost(t *testing.T) {
 			assert.EqualValues(t, 1, got.Lost)
 			tally.require(t, map[string]int{"obtain success": 1, "hold overdue": 1})
 
-			_, err := locker.Obtain(t.Context(), key, ttl, exactlyOnce())
+			_, err := locker.Obtain(t.Context(), key, ttl, singleTry())
 			require.Equal(t, redislock.ErrNotObtained, err)
 			time.Sleep(atMost - time.Since(start))
 			other, err := locker.Obtain(t.Context(), key, ttl, nil)
@@ -375,7 +370,7 @@ func TestHoldAtMost_shorterThanTheTTL(t *testing.T) {
 			requireLeft(lock, 6*time.Second)
 
 			time.Sleep(6 * time.Second)
-			got := counted(func() {
+			got := statsDuring(func() {
 				require.Equal(t, redislock.ErrNotObtained, lock.Refresh(t.Context(), time.Hour, nil))
 				synctest.Wait()
 			})

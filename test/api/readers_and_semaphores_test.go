@@ -20,16 +20,6 @@ import (
 	"github.com/bsm/redislock/internal/redistest"
 )
 
-var holdersKey = redistest.Beside(key, "holders")
-
-// severalHolders are options with which three callers can hold a lock at the same time.
-var severalHolders = map[string]redislock.Options{
-	"shared":           {Shared: true},
-	"limited":          {Limit: 3},
-	"shared in queue":  {Shared: true, RetryStrategy: redislock.FairQueue()},
-	"limited in queue": {Limit: 3, RetryStrategy: redislock.FairQueue()},
-}
-
 // Three callers hold the lock together, and an exclusive caller does not get it. Each holder
 // refreshes and releases it for itself.
 func TestHolders(t *testing.T) {
@@ -114,15 +104,15 @@ func TestHolders_queue(t *testing.T) {
 				rdb := redistest.Simulated(t)
 				locker := redislock.New(rdb)
 				lock := obtain(t, rdb, fair())
-				line := newLine(t, rdb, key)
+				waiters := newWaiterGroup(t, rdb, key)
 				for _, name := range []string{"one1", "one2", "alone1", "alone2", "one3", "alone3"} {
 					opt := several
 					if name[:3] != "one" {
 						opt = fair()
 					}
-					line.join(t.Context(), locker, name, opt)
+					waiters.join(t.Context(), locker, name, opt)
 				}
-				line.requireServed(lock, "one1 one2", "alone1", "alone2", "one3", "alone3")
+				waiters.requireServed(lock, "one1 one2", "alone1", "alone2", "one3", "alone3")
 				requireGone(t, rdb, key, holdersKey, queueKey)
 			})
 		})
@@ -208,16 +198,16 @@ func TestHolders_kindsDoNotMixInTheQueue(t *testing.T) {
 		rdb := redistest.Simulated(t)
 		locker := redislock.New(rdb)
 		lock := obtain(t, rdb, fair())
-		line := newLine(t, rdb, key)
-		line.join(t.Context(), locker, "reader", reader())
-		line.join(t.Context(), locker, "limited", &redislock.Options{Limit: 2, RetryStrategy: redislock.FairQueue()})
-		line.join(t.Context(), locker, "another reader", reader())
+		waiters := newWaiterGroup(t, rdb, key)
+		waiters.join(t.Context(), locker, "reader", reader())
+		waiters.join(t.Context(), locker, "limited", &redislock.Options{Limit: 2, RetryStrategy: redislock.FairQueue()})
+		waiters.join(t.Context(), locker, "another reader", reader())
 
 		require.NoError(t, lock.Release(t.Context()))
 		start := time.Now()
-		results := make(map[string]result)
+		results := make(map[string]waiterResult)
 		for range 3 {
-			next := line.next()
+			next := waiters.next()
 			results[next.name] = next
 		}
 		assert.LessOrEqual(t, time.Since(start), time.Second)
@@ -385,7 +375,7 @@ func TestHolders_replyIsLost(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				direct := redistest.Simulated(t)
-				rdb := redistest.Another(t, direct, once)
+				rdb := redistest.Another(t, direct, withoutRetries)
 				other := obtain(t, direct, &opt)
 				var lost atomic.Bool
 				rdb.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
@@ -447,7 +437,7 @@ func TestHolders_contextsEnd(t *testing.T) {
 func TestHolders_observed(t *testing.T) {
 	t.Parallel()
 	rdb := redistest.Client(t, redistest.Embedded(t).Addr())
-	var tally tally
+	var tally countingObserver
 	locker := redislock.New(rdb).WithObserver(&tally)
 	for _, opt := range []redislock.Options{{}, {Limit: 1}, {Shared: true}, {Limit: 2}, *reader()} {
 		lock, err := locker.Obtain(t.Context(), key, ttl, &opt)

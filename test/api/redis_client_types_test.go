@@ -5,7 +5,6 @@ package api_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -18,18 +17,6 @@ import (
 	"github.com/bsm/redislock"
 	"github.com/bsm/redislock/internal/redistest"
 )
-
-// ringOf returns a Ring of servers, which is closed with the test.
-func ringOf(t *testing.T, addrs ...string) *redis.Ring {
-	t.Helper()
-	shards := make(map[string]string)
-	for i, addr := range addrs {
-		shards[fmt.Sprint("shard ", i)] = addr
-	}
-	ring := redis.NewRing(&redis.RingOptions{Addrs: shards, MaxRetries: -1})
-	t.Cleanup(func() { _ = ring.Close() })
-	return ring
-}
 
 // Every client obtains and refreshes locks, and waits for them in order.
 func TestClients(t *testing.T) {
@@ -79,9 +66,9 @@ func TestClients(t *testing.T) {
 				Watchdog:      redislock.NewTickWatchdog(20 * time.Millisecond),
 			})
 			awaitRefresh(t, lock)
-			line := newLine(t, rdb, key)
-			line.joinMany(redislock.New(client))
-			line.requirePrompt(lock)
+			waiters := newWaiterGroup(t, rdb, key)
+			waiters.joinMany(redislock.New(client))
+			waiters.requirePrompt(lock)
 
 			requireReadersAndWriters(t, "readers", rdb, client)
 			awaitNoKeys(t, rdb)
@@ -89,58 +76,12 @@ func TestClients(t *testing.T) {
 	}
 }
 
-// awaitRefresh waits until the watchdogs of some locks have refreshed each of them.
-func awaitRefresh(t testing.TB, locks ...*redislock.Lock) {
-	t.Helper()
-	before := make([]time.Time, len(locks))
-	for i, lock := range locks {
-		before[i] = lock.ValidUntil()
-	}
-	for i, lock := range locks {
-		require.Eventually(t, func() bool { return lock.ValidUntil().After(before[i]) },
-			patience, time.Millisecond, lock)
-	}
-}
-
-// requireReadersAndWriters requires that readers hold a lock together, and that readers and writers
-// are served in order. rdb is a client of the server that has the key.
-func requireReadersAndWriters(t *testing.T, key string, rdb redis.Cmdable, client redislock.RedisClient) {
-	t.Helper()
-	locker := redislock.New(client)
-	writer, err := locker.Obtain(t.Context(), key, ttl, fair())
-	require.NoError(t, err)
-	line := newLine(t, rdb, key)
-	line.join(t.Context(), locker, "reader1", reader())
-	line.join(t.Context(), locker, "reader2", reader())
-	line.join(t.Context(), locker, "writer", fair())
-	line.join(t.Context(), locker, "reader3", reader())
-	line.requireServed(writer, "reader1 reader2", "writer", "reader3")
-}
-
-// A prefixer is a type of client that adds a prefix to the keys of scripts.
-type prefixer struct{ redistest.Commands }
-
-func (p prefixer) EvalSha(ctx context.Context, digest string, keys []string, args ...any) *redis.Cmd {
-	return p.Commands.EvalSha(ctx, digest, prefixed(keys), args...)
-}
-
-func (p prefixer) Eval(ctx context.Context, script string, keys []string, args ...any) *redis.Cmd {
-	return p.Commands.Eval(ctx, script, prefixed(keys), args...)
-}
-
-func prefixed(keys []string) (names []string) {
-	for _, key := range keys {
-		names = append(names, "my-"+key)
-	}
-	return names
-}
-
 // A type of the user's own may change the keys of scripts. So the library uses nothing but scripts
 // with such a client, also for refreshes and waiters.
 func TestClients_thatChangeKeys(t *testing.T) {
 	t.Parallel()
 	rdb := redistest.Start(t).Client()
-	locker := redislock.New(prefixer{rdb})
+	locker := redislock.New(prefixingClient{rdb})
 	lock, err := locker.Obtain(t.Context(), "{job}", ttl, &redislock.Options{
 		RetryStrategy: redislock.FairQueue(),
 		Watchdog:      redislock.NewTickWatchdog(20 * time.Millisecond),
@@ -149,10 +90,10 @@ func TestClients_thatChangeKeys(t *testing.T) {
 	assert.Equal(t, lock.Token(), rdb.Get(t.Context(), "my-{job}").Val())
 	awaitRefresh(t, lock)
 
-	line := newLine(t, rdb, "{job}")
-	line.inRedis = "my-{job}"
-	line.joinMany(locker)
-	line.requirePrompt(lock)
+	waiters := newWaiterGroup(t, rdb, "{job}")
+	waiters.inRedis = "my-{job}"
+	waiters.joinMany(locker)
+	waiters.requirePrompt(lock)
 	awaitNoKeys(t, rdb)
 }
 

@@ -54,12 +54,6 @@ func TestMinReplicas(t *testing.T) {
 	}
 }
 
-// awaitFree waits until the lock is free.
-func awaitFree(t testing.TB, rdb redis.Cmdable) {
-	t.Helper()
-	require.Eventually(t, func() bool { return rdb.Exists(t.Context(), key).Val() == 0 }, patience, time.Millisecond)
-}
-
 // If too few replicas confirm a lock, the call fails, and leaves nothing behind.
 func TestMinReplicas_tooFew(t *testing.T) {
 	t.Parallel()
@@ -74,7 +68,7 @@ func TestMinReplicas_tooFew(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			opt.MinReplicas = 3
-			var tally tally
+			var tally countingObserver
 			start := time.Now()
 			_, err := redislock.New(rdb).WithObserver(&tally).Obtain(t.Context(), key, ttl, &opt)
 			assert.ErrorContains(t, err, "2 of 3 replicas")
@@ -157,7 +151,7 @@ func TestMinReplicas_firstReplyIsLost(t *testing.T) {
 	replicated := redistest.StartReplicas(t)
 	watcher := replicated.Master.Client()
 	opt := &redislock.Options{MinReplicas: 1}
-	introduce(t, watcher, opt)
+	warmUp(t, watcher, opt)
 
 	var deaf atomic.Bool
 	deaf.Store(true)
@@ -182,20 +176,20 @@ func TestMinReplicas_handover(t *testing.T) {
 	rdb := replicated.Master.Client()
 	opt := &redislock.Options{MinReplicas: 2, RetryStrategy: redislock.FairQueue()}
 	lock := obtain(t, rdb, opt)
-	line := newLine(t, rdb, key)
-	line.join(t.Context(), redislock.New(replicated.Master.Client()), "first", opt)
-	line.join(t.Context(), redislock.New(rdb), "second", opt)
-	line.awaitReachable(2)
+	waiters := newWaiterGroup(t, rdb, key)
+	waiters.join(t.Context(), redislock.New(replicated.Master.Client()), "first", opt)
+	waiters.join(t.Context(), redislock.New(rdb), "second", opt)
+	waiters.awaitReachable(2)
 
 	released := time.Now()
 	require.NoError(t, lock.Release(t.Context()))
-	first := line.next()
+	first := waiters.next()
 	require.NoError(t, first.err)
 	assert.GreaterOrEqual(t, first.lock.ValidUntil().Sub(released), ttl-ttl/100)
 	for _, replica := range replicated.Replicas {
 		requireHeldBy(t, replica.Client(), first.lock)
 	}
-	line.requireServed(first.lock, "second")
+	waiters.requireServed(first.lock, "second")
 }
 
 // Clients that cannot send WAIT over the connection of a lock are refused.
@@ -204,7 +198,7 @@ func TestMinReplicas_unsuitableClients(t *testing.T) {
 	rdb := redistest.Client(t, redistest.Embedded(t).Addr())
 	for name, client := range map[string]redislock.RedisClient{
 		"struct { redis.Scripter }": struct{ redis.Scripter }{rdb},
-		"redislock_test.prefixer":   prefixer{rdb},
+		"redislock_test.prefixer":   prefixingClient{rdb},
 	} {
 		_, err := redislock.Obtain(t.Context(), client, key, ttl, &redislock.Options{MinReplicas: 1})
 		assert.ErrorContains(t, err, "MinReplicas of 1 does not work with a "+name)
@@ -405,10 +399,10 @@ func TestMinReplicas_waitIsForbidden(t *testing.T) {
 	}
 
 	lock := obtain(t, admin, fair())
-	line := newLine(t, admin, key)
+	waiters := newWaiterGroup(t, admin, key)
 	opt := &redislock.Options{MinReplicas: 1, RetryStrategy: redislock.FairQueue()}
-	line.join(t.Context(), redislock.New(rdb), "waiter", opt)
+	waiters.join(t.Context(), redislock.New(rdb), "waiter", opt)
 	require.NoError(t, lock.Release(t.Context()))
-	require.ErrorContains(t, line.next().err, "NOPERM")
+	require.ErrorContains(t, waiters.next().err, "NOPERM")
 	awaitNoKeys(t, admin)
 }

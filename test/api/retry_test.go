@@ -1,3 +1,5 @@
+// The waits of each RetryStrategy.
+
 package api_test
 
 import (
@@ -73,7 +75,7 @@ func TestLimitRetry_sharedByGoroutines(t *testing.T) {
 // time.
 func TestLimitRetry_ofAFairQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		got := counted(func() {
+		got := statsDuring(func() {
 			opt := &redislock.Options{RetryStrategy: redislock.LimitRetry(redislock.FairQueue(), 2)}
 			_, err := redislock.Obtain(t.Context(), answering(0), key, ttl, opt)
 			assert.Equal(t, redislock.ErrNotObtained, err)

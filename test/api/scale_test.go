@@ -29,7 +29,7 @@ var (
 //
 //	go test -run TestScale -v . -scale.locks 100000 -scale.ttl 15s -scale.time 60s
 func TestScale(t *testing.T) {
-	if !alone(t) {
+	if !inOwnProcess(t) {
 		return
 	}
 	redistest.NoLeaks(t)
@@ -63,7 +63,7 @@ func TestScale(t *testing.T) {
 
 	var most, perWatchedLock int
 	var load float64
-	got := counted(func() {
+	got := statsDuring(func() {
 		before := memory()
 		obtain(n, 2*n, &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)})
 		start := time.Now()

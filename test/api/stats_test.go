@@ -1,3 +1,5 @@
+// The counters of GetStats.
+
 package api_test
 
 import (
@@ -15,37 +17,12 @@ import (
 	"github.com/bsm/redislock/internal/redistest"
 )
 
-// counted returns by how much the counters have grown while f ran.
-func counted(f func()) redislock.Stats {
-	before := redislock.GetStats()
-	f()
-	after := redislock.GetStats()
-	status := func(after, before redislock.Status) redislock.Status {
-		return redislock.Status{
-			Success: after.Success - before.Success,
-			Failed:  after.Failed - before.Failed,
-			Error:   after.Error - before.Error,
-			Cancel:  after.Cancel - before.Cancel,
-		}
-	}
-	return redislock.Stats{
-		Obtain:       status(after.Obtain, before.Obtain),
-		Release:      status(after.Release, before.Release),
-		Refresh:      status(after.Refresh, before.Refresh),
-		Backoff:      after.Backoff - before.Backoff,
-		Watchdog:     after.Watchdog - before.Watchdog,
-		WatchdogDone: after.WatchdogDone - before.WatchdogDone,
-		WatchdogTick: after.WatchdogTick - before.WatchdogTick,
-		Lost:         after.Lost - before.Lost,
-	}
-}
-
 // Every call is counted once, also if many run at the same time.
 func TestStats(t *testing.T) {
 	rdb := redistest.Client(t, redistest.Embedded(t).Addr())
 	const workers = 8
 	const rounds = 10
-	got := counted(func() {
+	got := statsDuring(func() {
 		var working sync.WaitGroup
 		for range workers {
 			working.Go(func() {
@@ -85,7 +62,7 @@ func TestStats_eachResult(t *testing.T) {
 		canceled, cancel := context.WithCancel(t.Context())
 		cancel()
 
-		got := counted(func() {
+		got := statsDuring(func() {
 			require.NoError(t, held.Refresh(t.Context(), ttl, nil))
 			require.NoError(t, held.Release(t.Context()))
 			answer = 0

@@ -18,16 +18,6 @@ import (
 	"github.com/bsm/redislock/internal/redistest"
 )
 
-// withToken returns the options with a token and metadata, for at most two tries.
-func withToken(opt redislock.Options, token, metadata string) *redislock.Options {
-	opt.Token = token
-	opt.Metadata = metadata
-	if opt.RetryStrategy != nil {
-		opt.RetryStrategy = redislock.LimitRetry(opt.RetryStrategy, 1)
-	}
-	return &opt
-}
-
 // Callers with one token share a lock of any kind. Another token gets it only if the lock may have
 // several holders.
 func TestToken(t *testing.T) {
@@ -106,7 +96,7 @@ func TestToken_obtainsAgainForLess(t *testing.T) {
 				require.NoError(t, err)
 
 				time.Sleep(time.Until(lock.ValidUntil()) - time.Millisecond)
-				_, err = locker.Obtain(t.Context(), key, ttl, exactlyOnce())
+				_, err = locker.Obtain(t.Context(), key, ttl, singleTry())
 				require.Equal(t, redislock.ErrNotObtained, err, name)
 				require.NoError(t, locker.ReleaseByToken(t.Context(), key, "me"))
 				synctest.Wait() // a call on a quorum does not wait for the slowest node
