@@ -29,7 +29,9 @@ const DefaultHoldAtLeast = time.Second
 // The key of the lock is the prefix of client and the name of the job ([gocron.WithName]). The lock
 // is refreshed for as long as the job runs. If the process dies, the lock is free after ttl.
 //
-// Set HoldAtLeast to nine tenths of the interval of the jobs. The default is [DefaultHoldAtLeast].
+// Set HoldAtLeast to half of the interval of the jobs. A [gocron.DurationJob] needs all of it,
+// because it counts from the start of each scheduler. The default is [DefaultHoldAtLeast].
+//
 // Leave RetryStrategy nil, because a scheduler that waits for the lock runs the job again. Token,
 // Shared and Limit are errors.
 //
@@ -53,8 +55,8 @@ func NewLocker(client *redislock.Client, ttl time.Duration, opt *redislock.Optio
 	return l, nil
 }
 
-// withDefaults returns a copy of options for one holder that has a watchdog and a logger. If opt has
-// none, those of the client are used, or else new ones.
+// withDefaults returns a copy of options for one holder that has a watchdog and a logger. If opt
+// has none, those of the client are used, or else new ones.
 func withDefaults(client *redislock.Client, opt *redislock.Options) redislock.Options {
 	var o redislock.Options
 	if opt != nil {
