@@ -40,7 +40,7 @@ func ExampleNewLocker() {
 		}
 
 		_, err = scheduler.NewJob(
-			gocron.DurationJob(time.Minute),
+			gocron.CronJob("* * * * *", false),
 			gocron.NewTask(func() { done <- "the job runs" }),
 			gocron.WithName("send-report"),
 			gocron.WithStartAt(gocron.WithStartImmediately()),
