@@ -20,8 +20,8 @@ import (
 	"github.com/bsm/redislock"
 )
 
-// connect stands for redis.NewClient with the address of your server. The examples run on an
-// embedded one.
+// connect stands for redis.NewClient with the address of your server. The examples
+// run on an embedded one.
 func connect() (client *redis.Client, closeClient func()) {
 	server, err := miniredis.Run()
 	if err != nil {
@@ -59,7 +59,10 @@ func Example() {
 	left, err := lock.TTL(ctx)
 	fmt.Println("refreshed:", left > 10*time.Second, err)
 
-	// Output: I have the lock a second caller: redislock: not obtained refreshed: true <nil>
+	// Output:
+	// I have the lock
+	// a second caller: redislock: not obtained
+	// refreshed: true <nil>
 }
 
 func ExampleClient_Obtain_retry() {
@@ -84,7 +87,8 @@ func ExampleClient_Obtain_retry() {
 	defer second.Release(ctx)
 	fmt.Println("obtained once the first was released")
 
-	// Output: obtained once the first was released
+	// Output:
+	// obtained once the first was released
 }
 
 func ExampleClient_Obtain_customDeadline() {
@@ -98,7 +102,8 @@ func ExampleClient_Obtain_customDeadline() {
 	}
 	defer first.Release(context.Background())
 
-	// An endless strategy tries until the deadline. Without one it would try for the TTL.
+	// An endless strategy tries until the deadline. Without one it would try for
+	// the TTL.
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()
 	_, err = locker.Obtain(ctx, "my-key", time.Minute, &redislock.Options{
@@ -106,7 +111,8 @@ func ExampleClient_Obtain_customDeadline() {
 	})
 	fmt.Println("not obtained by the deadline:", errors.Is(err, context.DeadlineExceeded))
 
-	// Output: not obtained by the deadline: true
+	// Output:
+	// not obtained by the deadline: true
 }
 
 func ExampleFairQueue() {
@@ -143,15 +149,18 @@ func ExampleFairQueue() {
 		<-done
 	}
 
-	// Output: waiter 0 waiter 1 waiter 2
+	// Output:
+	// waiter 0
+	// waiter 1
+	// waiter 2
 }
 
 func ExampleTickWatchdog() {
 	client, closeClient := connect()
 	defer closeClient()
 
-	// One watchdog may serve many locks. The context bounds the obtaining only: the watchdog goes
-	// on.
+	// One watchdog may serve many locks. The context bounds the obtaining only: the
+	// watchdog goes on.
 	watchdog := redislock.NewTickWatchdog(100 * time.Millisecond)
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -169,7 +178,9 @@ func ExampleTickWatchdog() {
 	fmt.Println("refreshed")
 	fmt.Println("released:", lock.Release(context.Background()))
 
-	// Output: refreshed released: <nil>
+	// Output:
+	// refreshed
+	// released: <nil>
 }
 
 func ExampleClient_Do() {
@@ -194,8 +205,12 @@ func ExampleClient_Do() {
 	fmt.Println(err)
 	fmt.Println("lost:", errors.Is(err, redislock.ErrLockNotHeld))
 
-	// Output: working with the lock: <nil> done: <nil> interrupted: context canceled redislock:
-	// lock not held: its key is gone or somebody else's lost: true
+	// Output:
+	// working with the lock: <nil>
+	// done: <nil>
+	// interrupted: context canceled
+	// redislock: lock not held: its key is gone or somebody else's
+	// lost: true
 }
 
 func ExampleLock_Done() {
@@ -222,7 +237,9 @@ func ExampleLock_Done() {
 		fmt.Println("the lock has expired: stop")
 	}
 
-	// Output: time enough for something short the lock has expired: stop
+	// Output:
+	// time enough for something short
+	// the lock has expired: stop
 }
 
 func ExampleLock_Context() {
@@ -240,7 +257,9 @@ func ExampleLock_Context() {
 	<-ctx.Done()
 	fmt.Println("afterwards:", context.Cause(ctx))
 
-	// Output: while it is held: <nil> afterwards: redislock: lock not held: released
+	// Output:
+	// while it is held: <nil>
+	// afterwards: redislock: lock not held: released
 }
 
 func ExampleGetStats() {
@@ -265,11 +284,15 @@ func ExampleGetStats() {
 	fmt.Println("released:", now.Release.Success-before.Release.Success)
 	fmt.Println("not held any more:", now.Release.Failed-before.Release.Failed)
 
-	// Output: obtained: 1 held by somebody else: 1 released: 1 not held any more: 1
+	// Output:
+	// obtained: 1
+	// held by somebody else: 1
+	// released: 1
+	// not held any more: 1
 }
 
-// A resource that remembers the greatest fencing token it has seen can tell a holder from one whose
-// lock has expired without its noticing.
+// A resource that remembers the greatest fencing token it has seen can tell a
+// holder from one whose lock has expired without its noticing.
 func ExampleLock_FenceToken() {
 	client, closeClient := connect()
 	defer closeClient()
@@ -302,7 +325,9 @@ func ExampleLock_FenceToken() {
 	write(quick.FenceToken(), "the new holder")
 	write(slow.FenceToken(), "the old holder")
 
-	// Output: the new holder accepted with 2 the old holder rejected: 1 is older than 2
+	// Output:
+	// the new holder accepted with 2
+	// the old holder rejected: 1 is older than 2
 }
 
 func ExampleClient_ObtainMulti() {
@@ -324,8 +349,11 @@ func ExampleClient_ObtainMulti() {
 
 	fmt.Println(transfer.Release(ctx), third.Release(ctx))
 
-	// Output: obtained [account:1 account:2] both or none: redislock: not obtained obtained
-	// account:3 <nil> <nil> <nil>
+	// Output:
+	// obtained [account:1 account:2]
+	// both or none: redislock: not obtained
+	// obtained account:3 <nil>
+	// <nil> <nil>
 }
 
 // Whoever knows the token of a lock can obtain it again, from another process too.
@@ -346,7 +374,8 @@ func ExampleOptions_token() {
 	defer lock.Release(ctx)
 	fmt.Println(client.Get(ctx, "job").Val())
 
-	// Output: worker-17;step 2
+	// Output:
+	// worker-17;step 2
 }
 
 // Three independent servers: the lock survives the failure of any one of them.
@@ -370,10 +399,12 @@ func ExampleNewQuorum() {
 	defer lock.Release(ctx)
 	fmt.Println("held by a majority")
 
-	// Output: held by a majority
+	// Output:
+	// held by a majority
 }
 
-// A Redis Cluster: keys that are locked together, and a fencing counter, share a {hash tag}.
+// A Redis Cluster: keys that are locked together, and a fencing counter, share a
+// {hash tag}.
 func ExampleNew_cluster() {
 	client := redis.NewClusterClient(&redis.ClusterOptions{
 		Addrs: []string{"redis-1:6379", "redis-2:6379", "redis-3:6379"},
@@ -388,8 +419,8 @@ func ExampleNew_cluster() {
 	defer lock.Release(ctx)
 }
 
-// Sentinel, with a master and two replicas: the lock counts once both replicas know it, so that it
-// is still held whichever of them becomes the master.
+// Sentinel, with a master and two replicas: the lock counts once both replicas know it,
+// so that it is still held whichever of them becomes the master.
 func ExampleNew_sentinel() {
 	client := redis.NewFailoverClient(&redis.FailoverOptions{
 		MasterName:    "primary",
@@ -433,8 +464,11 @@ func ExampleClient_WithObserver() {
 		log.Fatal(err)
 	}
 
-	// Output: obtain [my-key] success waited: false obtain [my-key] failed waited: true hold
-	// [my-key] success waited: false release [my-key] success waited: false
+	// Output:
+	// obtain [my-key] success waited: false
+	// obtain [my-key] failed waited: true
+	// hold [my-key] success waited: false
+	// release [my-key] success waited: false
 }
 
 // A job that every machine starts by the clock runs once per interval, however short it is, even if
@@ -461,15 +495,17 @@ func Example_onceAnInterval() {
 	hourly("Machine 1")
 	hourly("Machine 2")
 
-	// Output: Machine 1 writes the report Machine 2 has nothing to do
+	// Output:
+	// Machine 1 writes the report
+	// Machine 2 has nothing to do
 }
 
 func ExampleOptions_maxWait() {
 	client, closeClient := connect()
 	defer closeClient()
 
-	// The context of a job that runs until the program ends: it says nothing about how long to
-	// wait. Nor shall the TTL.
+	// The context of a job that runs until the program ends: it says nothing about how
+	// long to wait. Nor shall the TTL.
 	ctx := context.Background()
 	locker := redislock.New(client)
 	first, err := locker.Obtain(ctx, "my-key", time.Minute, nil)
@@ -486,7 +522,9 @@ func ExampleOptions_maxWait() {
 	fmt.Println("not obtained in time:", errors.Is(err, context.DeadlineExceeded))
 	fmt.Println("waited for less than the TTL:", time.Since(start) < 30*time.Second)
 
-	// Output: not obtained in time: true waited for less than the TTL: true
+	// Output:
+	// not obtained in time: true
+	// waited for less than the TTL: true
 }
 
 func ExampleOptions_holdAtMost() {
@@ -504,7 +542,8 @@ func ExampleOptions_holdAtMost() {
 	})
 	fmt.Println("lost:", errors.Is(err, redislock.ErrLockNotHeld))
 
-	// Output: lost: true
+	// Output:
+	// lost: true
 }
 
 func ExampleNewElection() {
@@ -527,7 +566,11 @@ func ExampleNewElection() {
 	_, err = election.Leader(ctx)
 	fmt.Println(err)
 
-	// Output: leader: host-1 <nil> is it me? true ended: <nil> redislock: nobody leads
+	// Output:
+	// leader: host-1 <nil>
+	// is it me? true
+	// ended: <nil>
+	// redislock: nobody leads
 }
 
 // A service bears two calls at a time, whichever processes they come from. Those that have to wait
@@ -561,7 +604,8 @@ func ExampleOptions_limit() {
 	callers.Wait()
 	fmt.Println("more than two at a time:", most.Load() > 2)
 
-	// Output: more than two at a time: false
+	// Output:
+	// more than two at a time: false
 }
 
 // Many may read a cache at a time, but nobody while it is rebuilt.
@@ -594,7 +638,10 @@ func ExampleOptions_shared() {
 	_, err = locker.Obtain(ctx, "cache", time.Minute, readers)
 	fmt.Println("read:", err)
 
-	// Output: two read rebuild: redislock: not obtained read: redislock: not obtained
+	// Output:
+	// two read
+	// rebuild: redislock: not obtained
+	// read: redislock: not obtained
 }
 
 func ExampleInspect() {
@@ -618,7 +665,9 @@ func ExampleInspect() {
 		fmt.Printf("%s for %v\n", strings.TrimPrefix(holder.Value, lock.Token()), holder.TTL.Round(time.Minute))
 	}
 
-	// Output: 1 of 2 places are taken, 0 wait job 1 on host-a for 1m0s
+	// Output:
+	// 1 of 2 places are taken, 0 wait
+	// job 1 on host-a for 1m0s
 }
 
 // One process obtains the lock, another finishes the work that was done under it.
@@ -638,5 +687,7 @@ func ExampleClient_ReleaseByToken() {
 	err = other.ReleaseByToken(ctx, "import", token)
 	fmt.Println("once more:", errors.Is(err, redislock.ErrLockNotHeld))
 
-	// Output: released: <nil> once more: true
+	// Output:
+	// released: <nil>
+	// once more: true
 }

@@ -114,7 +114,7 @@ func createUser(t *testing.T, server *redistest.Server, commands string) {
 	require.NoError(t, server.Client().Do(t.Context(), user...).Err())
 }
 
-// asApp makes a client log in as the user of permit.
+// asApp makes a client log in as the user of createUser.
 func asApp(o *redis.Options) {
 	o.Username = "app"
 	o.Password = "secret"
