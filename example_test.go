@@ -479,17 +479,14 @@ func Example_onceAnInterval() {
 	ctx := context.Background()
 
 	// Half of the interval. The other half allows for a run that starts late.
-	opt := &redislock.Options{HoldAtLeast: 30 * time.Minute}
+	opt := &redislock.Options{HoldAtLeast: 30 * time.Minute, RetryStrategy: redislock.SkipIfTaken()}
 	hourly := func(machine string) {
 		err := redislock.New(client).Do(ctx, "report", 30*time.Minute, opt, func(context.Context) error {
 			fmt.Println(machine, "writes the report")
 			return nil
 		})
-		switch {
-		case errors.Is(err, redislock.ErrNotObtained):
-			fmt.Println(machine, "has nothing to do")
-		case err != nil:
-			log.Fatal(err)
+		if err != nil {
+			fmt.Println(machine, "does not:", err)
 		}
 	}
 	hourly("Machine 1")
@@ -497,7 +494,7 @@ func Example_onceAnInterval() {
 
 	// Output:
 	// Machine 1 writes the report
-	// Machine 2 has nothing to do
+	// Machine 2 does not: redislock: not obtained
 }
 
 func ExampleOptions_maxWait() {

@@ -28,7 +28,8 @@ func ExampleNewLocker() {
 	done := make(chan string)
 	process := func() gocron.Scheduler {
 		locker, err := rlgocron.NewLocker(redislock.New(client), 10*time.Second, &redislock.Options{
-			HoldAtLeast: 30 * time.Second, // half of the interval
+			RetryStrategy: redislock.SkipIfTaken(),
+			HoldAtLeast:   30 * time.Second, // half of the interval
 		})
 		if err != nil {
 			log.Fatal(err)

@@ -32,8 +32,9 @@ const DefaultHoldAtLeast = time.Second
 // Set HoldAtLeast to half of the interval of the jobs. A [gocron.DurationJob] needs all of it,
 // because it counts from the start of each scheduler. The default is [DefaultHoldAtLeast].
 //
-// Leave RetryStrategy nil, because a scheduler that waits for the lock runs the job again. Token,
-// Shared and Limit are errors.
+// With [redislock.SkipIfTaken] as the RetryStrategy, a run outlasts an outage of Redis. By default,
+// a scheduler tries once. Do not let it wait for other holders, because it would run the job again.
+// Token, Shared and Limit are errors.
 //
 // [gocron.AfterLockError] receives the reason why a job was skipped. If another scheduler runs the
 // job, errors.Is finds [redislock.ErrNotObtained] in it.

@@ -203,6 +203,8 @@ func (w *worker) options() *redislock.Options {
 	}
 
 	switch {
+	case w.style.has("skip"):
+		opt.RetryStrategy = redislock.SkipIfTaken()
 	case w.style.has("once"):
 		opt.RetryStrategy = nil
 	case w.style.has("crowd"):
@@ -312,6 +314,9 @@ func (w *worker) obtain(ctx context.Context, t *turn, ttl time.Duration, opt *re
 		w.judgeRefusal(t, err)
 	}
 	patient := opt.MaxWait > 0 || opt.RetryStrategy == redislock.FairQueue()
+	if opt.RetryStrategy == redislock.SkipIfTaken() {
+		patient = !errors.Is(err, redislock.ErrNotObtained)
+	}
 	if patient && contact.excludes(err) {
 		w.judgeGivingUp(ctx, t, ttl, opt, err)
 	}
@@ -347,7 +352,8 @@ func (w *worker) judgeGivingUp(ctx context.Context, t *turn, ttl time.Duration, 
 	tied := w.ctx.Err() != nil || !w.running.steadySince(t.Obtain.From)
 	switch {
 	case tied && left <= early && errors.Is(err, context.DeadlineExceeded):
-		// The time was up when the workload ended, or during a pause in which the context was canceled.
+		// The time was up when the workload ended, or during a pause in which the context was
+		// canceled.
 	case ctx.Err() != nil && !errors.Is(err, ctx.Err()):
 		t.breaks(gaveUpEarly, "Obtain did not say that its context had ended: %v", err)
 	case ctx.Err() == nil && left > early:
