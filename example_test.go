@@ -478,8 +478,11 @@ func Example_onceAnInterval() {
 	defer closeClient()
 	ctx := context.Background()
 
-	// Half of the interval. The other half allows for a run that starts late.
-	opt := &redislock.Options{HoldAtLeast: 30 * time.Minute, RetryStrategy: redislock.SkipIfTaken()}
+	opt := &redislock.Options{
+		RetryStrategy: redislock.SkipIfTaken(),
+		MaxWait:       20 * time.Minute, // for an outage of Redis
+		HoldAtLeast:   30 * time.Minute, // half of the interval
+	}
 	hourly := func(machine string) {
 		err := redislock.New(client).Do(ctx, "report", 30*time.Minute, opt, func(context.Context) error {
 			fmt.Println(machine, "writes the report")

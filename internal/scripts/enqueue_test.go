@@ -19,7 +19,7 @@ func TestRequest_entries(t *testing.T) {
 		}, func(l *lockTest, before holders) {
 			l.setHolders(before)
 			r := request("1 me")
-			for _, call := range []server.Call{r.TakeCall(), r.heartbeat(""), r.RefreshCall(m, true)} {
+			for _, call := range []server.Call{r.TakeCall(), r.heartbeat(""), r.RefreshCall(m)} {
 				l.requireAnswer(no, call)
 				l.requireWaiting()
 			}
@@ -258,13 +258,12 @@ func TestRequest_left(t *testing.T) {
 	assert.Negative(t, l.run(request("1 me").newEntry(0, "")).left)
 }
 
-// The reply says whether the waiter is the first in the queue: nobody else looks whether the lock
-// is free.
-func TestRequest_first(t *testing.T) {
+// A waiter learns how many others are ahead of it.
+func TestRequest_ahead(t *testing.T) {
 	onBoth(t, func(t *testing.T, l *lockTest) {
 		l.setHolders(holders{"1 holder": h})
 		l.enqueue("1 dead!")
-		first := func(call server.Call) any {
+		ahead := func(call server.Call) any {
 			t.Helper()
 			r := l.server.Run(t.Context(), call)
 			require.Len(t, r.List, 3, "%v", r.Err)
@@ -272,10 +271,10 @@ func TestRequest_first(t *testing.T) {
 		}
 
 		me, you := request("1 me"), request("1 you")
-		assert.EqualValues(t, 1, first(me.newEntry(0, "")), "behind one who has missed its heartbeats")
-		assert.EqualValues(t, 0, first(you.newEntry(0, "")))
+		assert.EqualValues(t, 0, ahead(me.newEntry(0, "")), "behind one who has missed its heartbeats")
+		assert.EqualValues(t, 1, ahead(you.newEntry(0, "")))
 		l.requireAnswer(no, me.ReleaseCall(time.Time{}))
-		assert.EqualValues(t, 1, first(you.heartbeat("")))
+		assert.EqualValues(t, 0, ahead(you.heartbeat("")))
 	})
 }
 

@@ -232,6 +232,7 @@ func waitsFor(left time.Duration) answer { return answer{waits: true, left: left
 
 func (l *lockTest) run(call server.Call) answer {
 	l.Helper()
+	call.BySet = false
 	r := l.server.Run(l.Context(), call)
 	require.NoError(l, r.Err)
 	if r.List == nil {
@@ -391,7 +392,11 @@ func TestRequest_Refresh(t *testing.T) {
 		for _, exactly := range []bool{false, true} {
 			l.Run(fmt.Sprint("exactly: ", exactly), func(t *testing.T) {
 				each(l.with(t), rows, func(l *lockTest, c change) {
-					l.requireChange(c, request(c.who).RefreshCall(m, exactly))
+					call := request(c.who).RenewCall(m)
+					if exactly {
+						call = request(c.who).RefreshCall(m)
+					}
+					l.requireChange(c, call)
 				})
 			})
 		}
@@ -403,8 +408,8 @@ func TestRequest_Refresh(t *testing.T) {
 			who := slices.Sorted(maps.Keys(before))[0]
 			after := maps.Clone(before)
 			after[who] = m
-			l.requireChange(change{before, who, yes, nil}, request(who).RefreshCall(m, false))
-			l.requireChange(change{before, who, yes, after}, request(who).RefreshCall(m, true))
+			l.requireChange(change{before, who, yes, nil}, request(who).RenewCall(m))
+			l.requireChange(change{before, who, yes, after}, request(who).RefreshCall(m))
 		})
 	})
 }
@@ -419,7 +424,7 @@ func TestRequest_stale(t *testing.T) {
 			l.setHolders(before)
 			r := request("2 me")
 			for _, call := range []server.Call{
-				r.RefreshCall(m, true), r.RefreshCall(m, false), r.heartbeat(""), r.ReleaseCall(time.Time{}),
+				r.RefreshCall(m), r.RenewCall(m), r.heartbeat(""), r.ReleaseCall(time.Time{}),
 				ReleaseByTokenCall("key", "her"),
 			} {
 				l.requireAnswer(no, call)
@@ -480,7 +485,7 @@ func TestRequest_atTheMoment(t *testing.T) {
 		"ends next":        {holders{"2 me": micro}, "2 me", yes, holders{"2 me": m}},
 		"ends now":         {holders{"2 me": 0, "2 you": h}, "2 me", no, nil},
 		"ends now, shared": {holders{"0 me": 0}, "0 me", no, nil},
-	}, func(l *lockTest, c change) { l.requireChange(c, request(c.who).RefreshCall(m, true)) })
+	}, func(l *lockTest, c change) { l.requireChange(c, request(c.who).RefreshCall(m)) })
 
 	for _, release := range []server.Call{request("2 me").ReleaseCall(time.Time{}), ReleaseByTokenCall("key", "me")} {
 		each(l, map[string]change{
@@ -565,6 +570,7 @@ func TestRequest_withoutMemory(t *testing.T) {
 			for _, call := range []server.Call{
 				r.TakeCall(), r.newEntry(0, ""), fenced.TakeCall(), fenced.newEntry(0, ""),
 			} {
+				call.BySet = false
 				result := l.server.Run(t.Context(), call)
 				if r.Limit == Exclusive && key == "key" && len(call.Keys) <= 2 {
 					assert.Equal(t, server.Result{}, result, "nothing has to be written if there is no room")
@@ -579,9 +585,9 @@ func TestRequest_withoutMemory(t *testing.T) {
 		}
 
 		r := request(kind + "me")
-		l.requireAnswer(yes, r.RefreshCall(2*h, false))
+		l.requireAnswer(yes, r.RenewCall(2*h))
 		l.requireHolders(holders{kind + "me": 2 * h})
-		l.requireAnswer(yes, r.RefreshCall(h, true))
+		l.requireAnswer(yes, r.RefreshCall(h))
 		l.requireHolders(holders{kind + "me": h})
 		l.requireAnswer(yes, r.heartbeat(""))
 		require.NoError(t, l.server.Run(t.Context(), InspectCall("key", false)).Err)

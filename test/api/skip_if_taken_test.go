@@ -4,6 +4,7 @@ package api_test
 
 import (
 	"context"
+	"io"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -129,14 +130,17 @@ func TestSkipIfTaken_semaphore(t *testing.T) {
 func TestSkipIfTaken_handsOver(t *testing.T) {
 	onBoth(t, func(t *testing.T, rdb *redis.Client) {
 		locker := redislock.New(rdb).WithOptions(fair())
-		lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{RetryStrategy: redislock.SkipIfTaken()})
-		require.NoError(t, err)
 		sent := recordCommands(rdb)
-		waiters := newWaiterGroup(t, rdb, key)
-		waiters.join(t.Context(), locker, "next", nil)
+		skip := redislock.SkipIfTaken()
+		for _, strategy := range []redislock.RetryStrategy{skip, redislock.LimitRetry(skip, 5)} {
+			lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{RetryStrategy: strategy})
+			require.NoError(t, err)
+			waiters := newWaiterGroup(t, rdb, key)
+			waiters.join(t.Context(), locker, "next", nil)
 
-		waiters.requireServed(lock, "next")
-		assert.NotContains(t, sent(), "release", "that script hands nothing over")
+			waiters.requireServed(lock, "next")
+			assert.NotContains(t, sent(), "release", "that script hands nothing over")
+		}
 	})
 }
 
@@ -151,4 +155,29 @@ func TestSkipIfTaken_refresh(t *testing.T) {
 		refuseFor(5*time.Second, nodes...)
 		assert.NoError(t, lock.Refresh(t.Context(), ttl, &redislock.Options{RetryStrategy: redislock.SkipIfTaken()}))
 	})
+}
+
+// A call does not take what an unanswered try has left on a quorum for the lock of another caller.
+func TestSkipIfTaken_lostRepliesOfAQuorum(t *testing.T) {
+	t.Parallel()
+	for range 20 { // the release in the background races with the next try
+		onQuorum(t, func(t *testing.T, locker *redislock.Client, nodes []*redis.Client) {
+			until := time.Now().Add(5 * time.Second)
+			for _, node := range nodes {
+				warmUp(t, node, nil)
+				node.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
+					if time.Now().After(until) {
+						return next()
+					}
+					if redistest.CommandName(cmds[0]) == "obtain" {
+						_ = next()
+					}
+					return io.EOF
+				}))
+			}
+
+			_, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{RetryStrategy: redislock.SkipIfTaken()})
+			assert.NoError(t, err)
+		})
+	}
 }
