@@ -1,35 +1,37 @@
 package quorum
 
 import (
+	"cmp"
 	"sync/atomic"
 	"time"
 
 	"github.com/bsm/redislock/internal/server"
 )
 
-// A silence tracks for how long a node has been asked without answering. It tells a node that hangs
-// from one that is far away.
+// silenceMemory is how long a silence counts. After that, the node may well answer again.
+const silenceMemory = 30 * time.Second
+
+// A silence tracks since when a node has not answered, although it was asked. It tells a node that
+// hangs from one that is far away.
 type silence struct {
-	since atomic.Pointer[time.Time] // when the node was first asked after its last answer, or nil
+	since atomic.Int64 // in nanoseconds since 1970, or 0 if the node has answered
 }
 
 // during records that the node is asked while run runs, and whether it has answered.
 func (s *silence) during(run func() server.Result) server.Result {
-	now := time.Now()
-	s.since.CompareAndSwap(nil, &now)
+	if now := time.Now().UnixNano(); now-s.since.Load() > int64(silenceMemory) {
+		s.since.Store(now)
+	}
 
 	r := run()
 	if r.Err == nil {
-		s.since.Store(nil)
+		s.since.Store(0)
 	}
 	return r
 }
 
 // before returns for how long the node had been silent at the time t, if it still is.
 func (s *silence) before(t time.Time) time.Duration {
-	since := s.since.Load()
-	if since == nil {
-		return 0
-	}
-	return max(t.Sub(*since), 0)
+	since := cmp.Or(s.since.Load(), t.UnixNano())
+	return max(time.Duration(t.UnixNano()-since), 0)
 }

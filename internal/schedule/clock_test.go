@@ -2,9 +2,12 @@ package schedule
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/bsm/redislock/internal/redistest"
 )
 
 // What is due at about the same time leaves together, with the first. That is early for some, but
@@ -39,4 +42,28 @@ func TestClock_gathers(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A clock outlasts its last task by a few seconds, however far off that was. Then it lets go of its
+// client.
+func TestClock_isRemoved(t *testing.T) {
+	redistest.TakesLong(t)
+	r := &runner{}
+	start(r, &job{}, time.Hour, time.Hour).Stop()
+	exists := func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		return clocks[keyOf(r.Lane("").Client)] != nil
+	}
+
+	assert.True(t, exists())
+	synctest.Test(t, func(t *testing.T) { // the same client has another clock in simulated time
+		j := &job{}
+		task := start(r, j, time.Second, time.Hour)
+		time.Sleep(time.Minute)
+		task.Stop()
+		assert.Len(t, j.begins(), 1)
+		assert.False(t, exists())
+	})
+	assert.Eventually(t, func() bool { return !exists() }, 4*maxSleep, 10*ms)
 }

@@ -74,7 +74,7 @@ func candidate(locker *redislock.Client, opt *redislock.Options) *redislock.Elec
 	return redislock.NewElection(locker, key, 10*time.Second, opt)
 }
 
-// singleTry makes a call try only once, also on a quorum.
+// singleTry makes a call give up when others hold the lock.
 func singleTry() *redislock.Options {
 	return &redislock.Options{RetryStrategy: redislock.LimitRetry(redislock.NoRetry(), 0)}
 }

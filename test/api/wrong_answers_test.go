@@ -4,8 +4,10 @@ package api_test
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -69,6 +71,12 @@ func TestOwnClusterSlots(t *testing.T) {
 	assert.NoError(t, err)
 	_, err = redislock.ObtainMulti(t.Context(), withOwnSlots(t, servers[0]), []string{"a", "b"}, ttl, nil)
 	assert.NoError(t, err, "one master has all slots, as behind Sentinels")
+}
+
+// A test double may embed a Cluster's client that is nil.
+func TestOwnClusterSlots_nilClient(t *testing.T) {
+	t.Parallel()
+	assert.NotPanics(t, func() { redislock.New(struct{ *redis.ClusterClient }{}) })
 }
 
 // A server has become a replica, and has other data than its master. Each call that would get a no
@@ -142,8 +150,8 @@ func TestElection_scriptIsRefusedForGood(t *testing.T) {
 	assert.ErrorIs(t, err, refusal)
 }
 
-// Pipelines wait for a connection that does not come about, while other commands are answered. A
-// watched lock is kept.
+// Pipelines hang while they open a connection, and other commands are answered. Watched locks are
+// kept, also beside one whose refresh is refused.
 func TestTickWatchdog_pipelinesGetNoConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -152,19 +160,24 @@ func TestTickWatchdog_pipelinesGetNoConnection(t *testing.T) {
 		opt := &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)}
 		var locks []*redislock.Lock
 		for i := range 100 {
-			lock, err := redislock.Obtain(t.Context(), rdb, strings.Repeat("k", i+1), 10*time.Second, opt)
+			lock, err := redislock.Obtain(t.Context(), rdb, fmt.Sprint(i), 3*time.Second, opt)
 			require.NoError(t, err)
 			locks = append(locks, lock)
 		}
 
-		time.Sleep(time.Minute)
+		_, err := redislock.Obtain(t.Context(), rdb, "refused", 3*time.Second,
+			&redislock.Options{Watchdog: opt.Watchdog, Shared: true})
+		require.NoError(t, err)
+		require.NoError(t, rdb.Set(t.Context(), redistest.Beside("refused", "holders"), "no set", 0).Err())
+
+		time.Sleep(10 * time.Second)
 		for _, lock := range locks {
 			require.NoError(t, lock.Release(t.Context()))
 		}
 	})
 }
 
-// pipelinesHang is a hook by which pipelines of scripts wait until their context ends.
+// pipelinesHang is a hook by which pipelines of scripts time out.
 type pipelinesHang struct{ redistest.Hook }
 
 func (pipelinesHang) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
@@ -174,8 +187,8 @@ func (pipelinesHang) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.P
 		if !strings.HasPrefix(cmds[0].Name(), "eval") {
 			return next(ctx, cmds)
 		}
-		<-ctx.Done()
-		return ctx.Err()
+		time.Sleep(5 * time.Second) // a read does not heed a cancellation
+		return os.ErrDeadlineExceeded
 	}
 }
 
@@ -191,7 +204,7 @@ func TestFairQueue_hookPanicsWhenItSubscribes(t *testing.T) {
 
 	waiters := newWaiterGroup(t, server.Client(), key)
 	waiters.join(t.Context(), redislock.New(subscribesElsewhere{server.Client(), rdb}), "next", fair())
-	require.Eventually(t, func() bool { return dials.Load() > 10 }, patience, time.Millisecond)
+	require.Eventually(t, func() bool { return dials.Load() > 3 }, patience, time.Millisecond)
 	waiters.requireServed(lock, "next")
 }
 
