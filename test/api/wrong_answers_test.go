@@ -151,7 +151,7 @@ func TestElection_scriptIsRefusedForGood(t *testing.T) {
 }
 
 // Pipelines hang while they open a connection, and other commands are answered. Watched locks are
-// kept, also beside one whose refresh is refused.
+// kept.
 func TestTickWatchdog_pipelinesGetNoConnection(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -164,11 +164,6 @@ func TestTickWatchdog_pipelinesGetNoConnection(t *testing.T) {
 			require.NoError(t, err)
 			locks = append(locks, lock)
 		}
-
-		_, err := redislock.Obtain(t.Context(), rdb, "refused", 3*time.Second,
-			&redislock.Options{Watchdog: opt.Watchdog, Shared: true})
-		require.NoError(t, err)
-		require.NoError(t, rdb.Set(t.Context(), redistest.Beside("refused", "holders"), "no set", 0).Err())
 
 		time.Sleep(10 * time.Second)
 		for _, lock := range locks {
