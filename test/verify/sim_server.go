@@ -155,7 +155,8 @@ func ofClient(command string, args []string) bool {
 	}
 }
 
-// takesBySet reports whether a command is the SET that takes a lock. No script uses it like that.
+// takesBySet reports whether a command is the SET that takes a lock. No script may put NX right
+// after the value, because the server would then wait for itself.
 func takesBySet(command string, args []string) bool {
 	return command == "SET" && len(args) > 2 && strings.EqualFold(args[2], "nx")
 }
