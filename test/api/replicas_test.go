@@ -198,7 +198,7 @@ func TestMinReplicas_unsuitableClients(t *testing.T) {
 	rdb := redistest.Client(t, redistest.Embedded(t).Addr())
 	for name, client := range map[string]redislock.RedisClient{
 		"struct { redis.Scripter }": struct{ redis.Scripter }{rdb},
-		"api_test.prefixingClient":   prefixingClient{rdb},
+		"api_test.prefixingClient":  prefixingClient{rdb},
 	} {
 		_, err := redislock.Obtain(t.Context(), client, key, ttl, &redislock.Options{MinReplicas: 1})
 		assert.ErrorContains(t, err, "MinReplicas of 1 does not work with a "+name)
