@@ -105,7 +105,7 @@ func TestContext_forEachRow(t *testing.T) {
 		require.NoError(t, l.Context(limited).Err())
 		cancel()
 	}
-	assert.LessOrEqual(t, len(l.notice.contexts.byDone), 20)
+	assert.LessOrEqual(t, len(l.contexts.byDone), 20)
 }
 
 // Contexts that are asked for at the same time end together.
