@@ -295,6 +295,12 @@ func (w *worker) obtain(ctx context.Context, t *turn, ttl time.Duration, opt *re
 		// Another process calls with the same token at the same moment, for example because a user
 		// has repeated a request, and crashes. A watchdog would keep its lock.
 		w.workers.Go(func() { _, _ = w.pinger.ObtainMulti(ctx, w.keys, ttl, opt) })
+
+		// That call may come after the release, and take a place by this turn's limit. A later turn
+		// with the token would get that place, even if its own limit is smaller.
+		if opt.Limit > 0 {
+			w.token = ""
+		}
 	}
 
 	var lock *redislock.Lock
