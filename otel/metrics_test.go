@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -145,8 +146,8 @@ func moveRefreshes(t *testing.T, ended context.Context, lock *redislock.Lock) {
 	times(8, func() { require.ErrorIs(t, lock.Refresh(ended, ttl, nil), context.Canceled) })
 }
 
-// failReleases lets calls of Release fail in all ways. ended is a canceled context, and unreleasable a lock
-// of a closed client.
+// failReleases lets calls of Release fail in all ways. ended is a canceled context, and
+// unreleasable a lock of a closed client.
 func failReleases(
 	t *testing.T, ended context.Context, server *redistest.Server, lock, unreleasable *redislock.Lock,
 ) {
@@ -224,6 +225,30 @@ func TestRegisterMetrics(t *testing.T) {
 
 	require.NoError(t, registration.Unregister())
 	assert.Empty(t, collect(t, reader))
+}
+
+// Every field of Stats is exported, and has the value of its metric.
+func TestRegisterMetrics_everyField(t *testing.T) {
+	metrics := map[string]string{
+		"Backoff":      "redislock.backoffs",
+		"Watchdog":     "redislock.watchdog.starts",
+		"WatchdogDone": "redislock.watchdog.stops",
+		"WatchdogTick": "redislock.watchdog.ticks",
+		"Lost":         "redislock.locks.lost",
+	}
+	reader, provider := newReader()
+	_, err := redislockotel.RegisterMetrics(provider)
+	require.NoError(t, err)
+
+	exported := readCounters(t, reader)
+	for field, value := range redistest.Counters(redislock.GetStats()) {
+		name := metrics[field]
+		if operation, result, ok := strings.Cut(strings.ToLower(field), "."); ok {
+			name = "redislock.operations " + operation + " " + result
+		}
+		require.Contains(t, exported, name, "export Stats.%s in RegisterMetrics, and name its metric here", field)
+		assert.Equal(t, value, exported[name], field)
+	}
 }
 
 // A second registration counts everything twice.

@@ -5,6 +5,8 @@ package rlprome_test
 import (
 	"context"
 	"fmt"
+	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -116,36 +118,24 @@ func await(t *testing.T, condition func() bool) {
 	require.Eventually(t, condition, 10*time.Second, time.Millisecond)
 }
 
+// wordStart finds where a word begins within the name of a field.
+var wordStart = regexp.MustCompile(`([a-z])\.?([A-Z])`)
+
+// The collector exports every field of Stats, by its name in snake case.
 func TestCollector(t *testing.T) {
 	registry := registered(t, rlprome.NewDefaultCollector())
 	before := gather(t, registry, "redislock_count")
 	everyOp(t)
 	after := gather(t, registry, "redislock_count")
-	stats := redislock.GetStats()
 
-	want := map[string]int64{
-		"backoff":       stats.Backoff,
-		"watchdog":      stats.Watchdog,
-		"watchdog_done": stats.WatchdogDone,
-		"watchdog_tick": stats.WatchdogTick,
-		"lost":          stats.Lost,
-	}
-	for op, status := range map[string]redislock.Status{
-		"obtain":  stats.Obtain,
-		"release": stats.Release,
-		"refresh": stats.Refresh,
-	} {
-		want[op+"_success"] = status.Success
-		want[op+"_failed"] = status.Failed
-		want[op+"_error"] = status.Error
-		want[op+"_cancel"] = status.Cancel
-	}
-
-	assert.Len(t, after, len(want))
-	for op, value := range want {
+	counters := redistest.Counters(redislock.GetStats())
+	assert.Len(t, after, len(counters))
+	for field, value := range counters {
+		op := strings.ToLower(wordStart.ReplaceAllString(field, "${1}_$2"))
+		require.Contains(t, after, op, "Collect does not export Stats.%s", field)
 		assert.EqualValues(t, value, after[op], op)
 		if op != "release_cancel" {
-			assert.Greater(t, after[op], before[op], op)
+			assert.Greater(t, after[op], before[op], "Stats.%s has not grown in everyOp", field)
 		}
 	}
 	assert.EqualValues(t, 3, after["backoff"]-before["backoff"])

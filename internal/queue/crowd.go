@@ -3,10 +3,12 @@ package queue
 import (
 	"math"
 	"time"
+
+	"github.com/bsm/redislock/internal/server"
 )
 
 // heartbeatGap is the average time between the heartbeats of a Redis client with many waiters.
-const heartbeatGap = time.Millisecond
+const heartbeatGap = server.WaitingGap
 
 // farBehind is the number of waiters ahead of one that does not know its position.
 const farBehind = math.MaxInt32 - 1

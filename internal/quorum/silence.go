@@ -8,8 +8,9 @@ import (
 	"github.com/bsm/redislock/internal/server"
 )
 
-// silenceMemory is how long a silence counts. After that, the node may well answer again.
-const silenceMemory = 30 * time.Second
+// silenceMemory is how long a silence counts. After that, the node may well answer again. It lasts
+// for several commands that hang, or most calls would wait for the node as if it were far away.
+const silenceMemory = 3 * commandTimeout
 
 // A silence tracks since when a node has not answered, although it was asked. It tells a node that
 // hangs from one that is far away.

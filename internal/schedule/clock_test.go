@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/assert"
-
-	"github.com/bsm/redislock/internal/redistest"
 )
 
 // What is due at about the same time leaves together, with the first. That is early for some, but
@@ -44,20 +42,19 @@ func TestClock_gathers(t *testing.T) {
 	}
 }
 
-// A clock outlasts its last task by a few seconds, however far off that was. Then it lets go of its
-// client.
+// A clock is removed with its last task, so it does not keep its client in memory. A client that
+// has a task in real time gets another clock in a bubble, where the timer of the first would not
+// work.
 func TestClock_isRemoved(t *testing.T) {
-	redistest.TakesLong(t)
 	r := &runner{}
-	start(r, &job{}, time.Hour, time.Hour).Stop()
 	exists := func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return clocks[keyOf(r.Lane("").Client)] != nil
 	}
+	inRealTime := start(r, &job{}, time.Hour, time.Hour)
 
-	assert.True(t, exists())
-	synctest.Test(t, func(t *testing.T) { // the same client has another clock in simulated time
+	synctest.Test(t, func(t *testing.T) {
 		j := &job{}
 		task := start(r, j, time.Second, time.Hour)
 		time.Sleep(time.Minute)
@@ -65,5 +62,8 @@ func TestClock_isRemoved(t *testing.T) {
 		assert.Len(t, j.begins(), 1)
 		assert.False(t, exists())
 	})
-	assert.Eventually(t, func() bool { return !exists() }, 4*maxSleep, 10*ms)
+
+	assert.True(t, exists())
+	inRealTime.Stop()
+	assert.False(t, exists())
 }

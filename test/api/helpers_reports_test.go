@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"reflect"
 	"sync"
 	"testing"
 	"time"
@@ -126,23 +127,18 @@ func operation(ctx context.Context) any { return ctx.Value(operationKey{}) }
 func statsDuring(f func()) redislock.Stats {
 	before := redislock.GetStats()
 	f()
-	after := redislock.GetStats()
-	status := func(after, before redislock.Status) redislock.Status {
-		return redislock.Status{
-			Success: after.Success - before.Success,
-			Failed:  after.Failed - before.Failed,
-			Error:   after.Error - before.Error,
-			Cancel:  after.Cancel - before.Cancel,
-		}
+	grown := redislock.GetStats()
+	subtract(reflect.ValueOf(&grown).Elem(), reflect.ValueOf(before))
+	return grown
+}
+
+// subtract subtracts the counter b from a or, if they are structs, each of their counters.
+func subtract(a, b reflect.Value) {
+	if a.CanInt() {
+		a.SetInt(a.Int() - b.Int())
+		return
 	}
-	return redislock.Stats{
-		Obtain:       status(after.Obtain, before.Obtain),
-		Release:      status(after.Release, before.Release),
-		Refresh:      status(after.Refresh, before.Refresh),
-		Backoff:      after.Backoff - before.Backoff,
-		Watchdog:     after.Watchdog - before.Watchdog,
-		WatchdogDone: after.WatchdogDone - before.WatchdogDone,
-		WatchdogTick: after.WatchdogTick - before.WatchdogTick,
-		Lost:         after.Lost - before.Lost,
+	for i := range a.NumField() {
+		subtract(a.Field(i), b.Field(i))
 	}
 }

@@ -81,3 +81,34 @@ func TestStats_eachResult(t *testing.T) {
 		}, got)
 	})
 }
+
+// Every field of Stats counts something.
+func TestStats_everyField(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx := t.Context()
+		canceled, cancel := context.WithCancel(ctx)
+		cancel()
+		rdb := redistest.Simulated(t)
+		watched := &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)}
+
+		grown := statsDuring(func() {
+			lock := obtain(t, rdb, watched)
+			_, _ = redislock.Obtain(ctx, rdb, key, ttl, nil)
+			_, _ = redislock.Obtain(ctx, rdb, key, 0, nil)
+			_, _ = redislock.Obtain(ctx, rdb, key, ttl, &redislock.Options{MaxWait: time.Second})
+			_ = lock.Refresh(ctx, 0, nil)
+			_ = lock.Refresh(canceled, ttl, nil)
+			time.Sleep(ttl)
+			rdb.Del(ctx, key)
+			time.Sleep(ttl)
+			_ = lock.Release(ctx)
+
+			_ = obtain(t, rdb, nil).Release(ctx)
+			_ = obtain(t, rdb, nil).Release(canceled)
+			_ = new(redislock.Lock).Release(ctx)
+		})
+		for field, count := range redistest.Counters(grown) {
+			assert.Positive(t, count, "Stats.%s has not grown: let GetStats read it, and this test move it", field)
+		}
+	})
+}
