@@ -3,6 +3,7 @@ package server_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
@@ -22,6 +23,7 @@ func TestServer_RunAll(t *testing.T) {
 	}
 
 	calls := []server.Call{echo("1"), count, echo("ERR no"), echo("4")}
+	calls[0].TTL = time.Minute // so that a busy machine does not make the calls leave the pipeline
 	check := func(t *testing.T, s *server.Server, counted int64) {
 		t.Helper()
 		results := s.RunAll(t.Context(), calls)
