@@ -1,8 +1,10 @@
 package server_test
 
 import (
+	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -65,6 +67,30 @@ func TestServer_RunAll(t *testing.T) {
 		assert.Equal(t, server.Result{Reply: 4}, s.RunOnce(t.Context(), calls[3]))
 		assert.EqualError(t, s.RunOnce(t.Context(), calls[2]).Err, "ERR no")
 	}
+}
+
+// If a pipeline hangs, the calls have at least as much time outside of it before their caller gives
+// up, however long their TTL.
+func TestServer_RunAll_leavesTimeOutsideOfThePipeline(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), server.BackgroundTimeout)
+		defer cancel()
+		client := redistest.Simulated(t)
+		client.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
+			if len(cmds) > 1 {
+				<-ctx.Done()
+				return ctx.Err()
+			}
+			return next()
+		}))
+		call := count
+		call.TTL = time.Hour
+
+		start := time.Now()
+		assert.NoError(t, server.New(client).RunAll(ctx, []server.Call{call, call})[0].Err)
+		assert.Less(t, time.Since(start), server.BackgroundTimeout/2, "BackgroundTimeout is too short")
+	})
 }
 
 // A hook works only for the contexts of the program's own calls. The process has to survive that.

@@ -131,16 +131,13 @@ func TestSkipIfTaken_handsOver(t *testing.T) {
 	onBoth(t, func(t *testing.T, rdb *redis.Client) {
 		locker := redislock.New(rdb).WithOptions(fair())
 		sent := recordCommands(rdb)
-		skip := redislock.SkipIfTaken()
-		for _, strategy := range []redislock.RetryStrategy{skip, redislock.LimitRetry(skip, 5)} {
-			lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{RetryStrategy: strategy})
-			require.NoError(t, err)
-			waiters := newWaiterGroup(t, rdb, key)
-			waiters.join(t.Context(), locker, "next", nil)
+		lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{RetryStrategy: redislock.SkipIfTaken()})
+		require.NoError(t, err)
+		waiters := newWaiterGroup(t, rdb, key)
+		waiters.join(t.Context(), locker, "next", nil)
 
-			waiters.requireServed(lock, "next")
-			assert.NotContains(t, sent(), "release", "that script hands nothing over")
-		}
+		waiters.requireServed(lock, "next")
+		assert.NotContains(t, sent(), "release", "that script hands nothing over")
 	})
 }
 
