@@ -291,43 +291,42 @@ func ExampleGetStats() {
 	// not held any more: 1
 }
 
-// A resource that remembers the greatest fencing token it has seen can tell a
-// holder from one whose lock has expired without its noticing.
+// A resource that remembers the greatest fencing token it has seen can tell a holder from one whose
+// lock has expired without its noticing.
 func ExampleLock_FenceToken() {
 	client, closeClient := connect()
 	defer closeClient()
 	ctx := context.Background()
 
 	greatest := int64(0)
-	write := func(fence int64, text string) {
+	write := func(ctx context.Context) error {
+		fence := redislock.FromContext(ctx).FenceToken()
 		if fence < greatest {
-			fmt.Printf("%s rejected: %d is older than %d\n", text, fence, greatest)
-			return
+			fmt.Printf("rejected: %d is older than %d\n", fence, greatest)
+			return errors.New("a newer holder has written")
 		}
 		greatest = fence
-		fmt.Printf("%s accepted with %d\n", text, fence)
+		fmt.Println("accepted with", fence)
+		return nil
 	}
 
 	locker := redislock.New(client)
 	// The hash tag puts lock and counter in one slot of a Redis Cluster.
 	opt := &redislock.Options{FenceKey: "{report}:fence"}
-	slow, err := locker.Obtain(ctx, "{report}", time.Minute, opt)
-	if err != nil {
-		log.Fatal(err)
-	}
-	client.Del(ctx, "{report}") // as if its process had been paused until the TTL was over
-
-	quick, err := locker.Obtain(ctx, "{report}", time.Minute, opt)
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer quick.Release(ctx)
-	write(quick.FenceToken(), "the new holder")
-	write(slow.FenceToken(), "the old holder")
+	err := locker.Do(ctx, "{report}", time.Minute, opt, func(slow context.Context) error {
+		// This process is paused until its lock has expired, and another one writes meanwhile.
+		client.Del(ctx, "{report}")
+		if err := locker.Do(ctx, "{report}", time.Minute, opt, write); err != nil {
+			return err
+		}
+		return write(slow)
+	})
+	fmt.Println("lost:", errors.Is(err, redislock.ErrLockNotHeld))
 
 	// Output:
-	// the new holder accepted with 2
-	// the old holder rejected: 1 is older than 2
+	// accepted with 2
+	// rejected: 1 is older than 2
+	// lost: true
 }
 
 func ExampleClient_ObtainMulti() {
@@ -606,6 +605,72 @@ func ExampleOptions_limit() {
 
 	// Output:
 	// more than two at a time: false
+}
+
+// withPlace runs work with a number from 0 to places-1, which no other caller has meanwhile. A
+// semaphore lets the callers in, in order. Inside it, each takes the first free one of as many
+// plain locks.
+func withPlace(
+	ctx context.Context, locker *redislock.Client, key string, places int,
+	work func(ctx context.Context, place int) error,
+) error {
+	const ttl = 15 * time.Second
+	watchdog := redislock.NewTickWatchdog(0)
+	inTurn := &redislock.Options{
+		Limit:         places,
+		RetryStrategy: redislock.FairQueue(),
+		MaxWait:       time.Hour,
+		Watchdog:      watchdog,
+	}
+	ifFree := &redislock.Options{Limit: 1, RetryStrategy: redislock.SkipIfTaken(), Watchdog: watchdog}
+
+	return locker.Do(ctx, key, ttl, inTurn, func(ctx context.Context) error {
+		for {
+			for place := range places {
+				ran := false
+				err := locker.Do(ctx, fmt.Sprint(key, ":", place), ttl, ifFree, func(ctx context.Context) error {
+					ran = true
+					return work(ctx, place)
+				})
+				if ran || !errors.Is(err, redislock.ErrNotObtained) {
+					return err
+				}
+			}
+			// The number of a holder that has crashed may expire later than its turn.
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
+
+// Each job needs any one of four devices for itself.
+func Example_numberedPlaces() {
+	client, closeClient := connect()
+	defer closeClient()
+	locker := redislock.New(client)
+
+	var devices [4]sync.Mutex
+	use := func(_ context.Context, device int) error {
+		if !devices[device].TryLock() {
+			return fmt.Errorf("device %d is in use", device)
+		}
+		defer devices[device].Unlock()
+		time.Sleep(10 * time.Millisecond) // the device is slow
+		return nil
+	}
+
+	var jobs sync.WaitGroup
+	for range 10 {
+		jobs.Go(func() {
+			if err := withPlace(context.Background(), locker, "devices", len(devices), use); err != nil {
+				fmt.Println(err)
+			}
+		})
+	}
+	jobs.Wait()
+	fmt.Println("all jobs are done")
+
+	// Output:
+	// all jobs are done
 }
 
 // Many may read a cache at a time, but nobody while it is rebuilt.

@@ -55,10 +55,6 @@ func run(ctx context.Context, addr string) error {
 	// Do not copy this. A fencing counter must never be deleted, because it must outlive the locks.
 	defer client.Del(context.WithoutCancel(ctx), reports.prefix+"{reports}:fence")
 
-	// Without a deadline, Ben would give up after his TTL, while Anna's lock may last a little
-	// longer.
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
 	return (&story{reports}).tell(ctx)
 }
 
@@ -77,7 +73,7 @@ func openDB(ctx context.Context) (*sql.DB, error) {
 
 const (
 	reportID = 7
-	ttl      = 300 * time.Millisecond // Anna is paused for longer
+	annasTTL = time.Second // she is paused for longer
 )
 
 // A story is about Anna and Ben, who both write the same report.
@@ -86,34 +82,29 @@ type story struct {
 }
 
 func (s *story) tell(ctx context.Context) error {
-	anna, err := s.obtain(ctx, "Anna")
-	if err != nil {
-		return err
-	}
-	if err := s.writes(ctx, anna, "She writes.", "Anna's draft"); err != nil {
-		return err
-	}
+	var refusal error
+	err := s.edit(ctx, reportID, annasTTL, func(anna context.Context) error {
+		if err := s.writes(anna, "Anna", "Anna's draft"); err != nil {
+			return err
+		}
 
-	fmt.Printf("Anna is paused for longer than the TTL of %v.\n", ttl)
-	ben, err := s.obtain(ctx, "Ben")
-	if err != nil {
-		return err
-	}
-	if err := s.writes(ctx, ben, "He writes.", "Ben's report"); err != nil {
-		return err
-	}
+		fmt.Printf("Anna is paused for longer than the TTL of %v.\n", annasTTL)
+		err := s.edit(ctx, reportID, time.Minute, func(ben context.Context) error {
+			return s.writes(ben, "Ben", "Ben's report")
+		})
+		if err != nil {
+			return err
+		}
 
-	fmt.Println("Anna resumes, and writes before she checks her lock.")
-	if err := s.write(ctx, anna, reportID, "Anna's report"); !errors.Is(err, errFenced) {
+		// Her statement was under way already, so the end of her context does not stop it.
+		fmt.Println("Anna resumes, and writes before she notices that her lock is lost.")
+		refusal = s.write(context.WithoutCancel(anna), reportID, "Anna's report")
+		return refusal
+	})
+	if !errors.Is(refusal, errFenced) {
 		return fmt.Errorf("the write of an old holder was not refused: %v", err)
 	}
-	if err := s.expect(ctx, fmt.Sprintf("She is refused: %v.", errFenced), "Ben's report"); err != nil {
-		return err
-	}
-	if err := s.writes(ctx, ben, "Ben may write again.", "Ben's report, 2nd edition"); err != nil {
-		return err
-	}
-	if err := ben.Release(ctx); err != nil {
+	if err := s.expect(ctx, fmt.Sprintf("She is refused: %v.", refusal), "Ben's report"); err != nil {
 		return err
 	}
 
@@ -124,20 +115,13 @@ func (s *story) tell(ctx context.Context) error {
 	return s.expect(ctx, "Ben's work is lost.", "Anna's report")
 }
 
-func (s *story) obtain(ctx context.Context, who string) (*redislock.Lock, error) {
-	lock, err := s.lock(ctx, reportID, ttl)
-	if err == nil {
-		fmt.Printf("%s obtains the lock; the fencing token is %d.\n", who, lock.FenceToken())
-	}
-	return lock, err
-}
-
-// writes writes the report, and requires that this succeeds.
-func (s *story) writes(ctx context.Context, lock *redislock.Lock, what, body string) error {
-	if err := s.write(ctx, lock, reportID, body); err != nil {
+// writes writes the report for the holder whose context is ctx, and requires that this succeeds.
+func (s *story) writes(ctx context.Context, holder, body string) error {
+	fmt.Printf("%s obtains the lock; the fencing token is %d.\n", holder, redislock.FromContext(ctx).FenceToken())
+	if err := s.write(ctx, reportID, body); err != nil {
 		return err
 	}
-	return s.expect(ctx, what, body)
+	return s.expect(ctx, holder+" writes.", body)
 }
 
 // writeUnfenced writes the report without comparing the tokens. Do not copy this.

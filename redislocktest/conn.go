@@ -1,0 +1,90 @@
+package redislocktest
+
+import (
+	"io"
+	"net"
+	"sync"
+	"time"
+)
+
+// This file makes the two ends of a net.Pipe act like those of a TCP connection.
+
+// A clientConn is the client's end of a connection. If the server has closed it, its errors are
+// those of a network, which clients retry. The errors of a pipe would look like those of a hook.
+type clientConn struct{ net.Conn }
+
+func (c clientConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	return n, networkError(err)
+}
+
+func (c clientConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	return n, networkError(err)
+}
+
+func (c clientConn) SetReadDeadline(t time.Time) error {
+	return networkError(c.Conn.SetReadDeadline(t))
+}
+
+func (c clientConn) SetWriteDeadline(t time.Time) error {
+	return networkError(c.Conn.SetWriteDeadline(t))
+}
+
+func networkError(err error) error {
+	if err == io.ErrClosedPipe {
+		return io.EOF
+	}
+	return err
+}
+
+// A serverConn is the server's end of a connection. Its writes do not wait for the client, because
+// that reads no reply before it has written a whole pipeline.
+type serverConn struct {
+	net.Conn
+
+	// received is called when commands have arrived, before they run. A hook of miniredis would
+	// also be called within scripts, where time must stand still.
+	received func()
+
+	mu      sync.Mutex
+	unsent  []byte
+	sending bool // a goroutine runs send
+}
+
+func (c *serverConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	if n > 0 {
+		c.received()
+	}
+	return n, err
+}
+
+func (c *serverConn) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	c.unsent = append(c.unsent, b...)
+	if !c.sending {
+		c.sending = true
+		go c.send()
+	}
+	return len(b), nil
+}
+
+// send passes on what was written, until nothing is left.
+func (c *serverConn) send() {
+	for b := c.takeUnsent(); len(b) > 0; b = c.takeUnsent() {
+		_, _ = c.Conn.Write(b) // if the connection is closed, Read reports that
+	}
+}
+
+func (c *serverConn) takeUnsent() []byte {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	b := c.unsent
+	c.unsent = nil
+	c.sending = len(b) > 0
+	return b
+}

@@ -1,0 +1,185 @@
+// Package redislocktest provides a Redis for the tests of programs that use locks.
+//
+// The real library runs on it, so a test sees what its program does if a lock is taken, if it is
+// lost, and if Redis is down:
+//
+//	server := redislocktest.NewServer(t)
+//	locker := redislock.New(server.Client())
+//	server.Lose("lock:report")
+//	server.Down()
+//	server.Up()
+//
+// The server is miniredis, inside the process of the test. It needs no installed Redis, and listens
+// on no port.
+package redislocktest
+
+import (
+	"context"
+	"net"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/alicebob/miniredis/v2"
+	"github.com/alicebob/miniredis/v2/server"
+	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/maintnotifications"
+)
+
+// A Server is a single Redis on which TTLs pass by themselves. It is safe for concurrent use.
+//
+// It acts as if it had as many replicas as Options.MinReplicas asks for. For a quorum, start
+// several servers.
+type Server struct {
+	t     testing.TB
+	redis *miniredis.Miniredis
+
+	// mu guards the following fields. It is also held while TTLs are counted down.
+	mu      sync.Mutex
+	counted time.Time // until when TTLs have been counted down
+	down    bool
+	ended   bool // the test has ended
+	clients []*redis.Client
+	conns   []net.Conn // the server's ends, since the last Down
+}
+
+// NewServer starts a server that ends with the test, even if locks are held or callers wait then.
+//
+// To use the simulated time of testing/synctest, call NewServer inside of the bubble.
+func NewServer(t testing.TB) *Server {
+	t.Helper()
+	s := &Server{t: t, redis: miniredis.NewMiniRedis(), counted: time.Now()}
+	if err := s.redis.Start(); err != nil {
+		t.Fatal("redislocktest:", err)
+	}
+
+	// This closes only the listener, without which miniredis does not start. Simulated time would
+	// stand still while a goroutine waits for the network.
+	s.redis.Server().Close()
+	s.redis.Server().SetPreHook(confirmWait)
+	t.Cleanup(s.end)
+	return s
+}
+
+// confirmWait answers WAIT with the number of replicas that it asks for. It reports whether it has
+// answered the command.
+func confirmWait(client *server.Peer, command string, args ...string) bool {
+	if command != "WAIT" || len(args) == 0 {
+		return false
+	}
+	replicas, _ := strconv.Atoi(args[0])
+	client.WriteInt(replicas)
+	return true
+}
+
+// Client returns a new client of the server, as another process would have. It is closed when the
+// test ends.
+func (s *Server) Client() *redis.Client {
+	client := redis.NewClient(&redis.Options{
+		Addr:                     "127.0.0.1:0", // is never dialed, but a name would be looked up
+		Dialer:                   s.dial,
+		ContextTimeoutEnabled:    true,
+		DisableIdentity:          true,
+		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled},
+
+		// A caller that waits for a connection reuses a timer of go-redis, which may belong to the
+		// bubble of another test.
+		PoolSize: 1000,
+	})
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.clients = append(s.clients, client)
+	return client
+}
+
+// Lose deletes a lock, as a restart of Redis does. key must contain the prefix of the client, if
+// that has one.
+//
+// The next caller or waiter gets the lock. Its holders learn of the loss at their next refresh, or
+// when they release it.
+func (s *Server) Lose(key string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.countDownLocked()
+	if !s.redis.Del(key) && !s.ended {
+		s.t.Logf("redislocktest: Lose found no lock %q; the keys are %q", key, s.redis.Keys())
+	}
+}
+
+// Down begins an outage: the server closes all connections, and new ones at once. It keeps its
+// data, and TTLs go on passing.
+func (s *Server) Down() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.down = true
+	for _, conn := range s.conns {
+		_ = conn.Close()
+	}
+	s.conns = nil
+}
+
+// Up ends an outage.
+func (s *Server) Up() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.down = s.ended
+}
+
+// dial returns a new connection. During an outage, that is a closed one and not an error, because
+// go-redis prints a line for each dial that fails.
+func (s *Server) dial(context.Context, string, string) (net.Conn, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	dialed, served := net.Pipe()
+	if s.down {
+		_ = served.Close()
+	} else {
+		s.conns = append(s.conns, served)
+		s.redis.Server().ServeConn(&serverConn{Conn: served, received: s.countDown})
+	}
+	return clientConn{dialed}, nil
+}
+
+// countDown counts down all TTLs to the current time, which miniredis does not do by itself.
+func (s *Server) countDown() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.countDownLocked()
+}
+
+// countDownLocked needs the mutex until it returns. Otherwise, another connection could set a key
+// meanwhile, which would lose time that had passed before.
+func (s *Server) countDownLocked() {
+	if elapsed := time.Since(s.counted); elapsed > 0 {
+		s.counted = s.counted.Add(elapsed)
+		s.redis.FastForward(elapsed)
+	}
+}
+
+// windDown is more than the goroutines of the library need to find out that their client is closed.
+const windDown = time.Minute
+
+// end closes the server and its clients.
+func (s *Server) end() {
+	s.mu.Lock()
+	s.ended = true
+	clients := s.clients
+	s.mu.Unlock()
+
+	s.Down()
+	for _, client := range clients {
+		_ = client.Close()
+	}
+	s.redis.Close()
+
+	// A bubble panics if it ends while a goroutine waits for a timer. Only simulated time has no
+	// monotonic reading, which Round removes.
+	if now := time.Now(); now == now.Round(0) {
+		time.Sleep(windDown)
+	}
+}
