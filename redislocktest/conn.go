@@ -4,14 +4,25 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 )
 
 // This file makes the two ends of a net.Pipe act like those of a TCP connection.
 
-// A clientConn is the client's end of a connection. If the server has closed it, its errors are
-// those of a network, which clients retry. The errors of a pipe would look like those of a hook.
-type clientConn struct{ net.Conn }
+// errDown is the error of a connection during an outage, and after the end of the server.
+var errDown error = &net.OpError{Op: "write", Net: "redislocktest", Err: syscall.ECONNRESET}
+
+// A clientConn is the client's end of a connection.
+//
+// An outage only breaks it if the client uses it meanwhile. With TCP, go-redis notices that an idle
+// connection was closed, and takes another one. With a pipe it could not, so calls would fail after
+// the outage.
+type clientConn struct {
+	net.Conn
+	down *atomic.Bool
+}
 
 func (c clientConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
@@ -19,6 +30,9 @@ func (c clientConn) Read(b []byte) (int, error) {
 }
 
 func (c clientConn) Write(b []byte) (int, error) {
+	if c.down.Load() {
+		_ = c.Close()
+	}
 	n, err := c.Conn.Write(b)
 	return n, networkError(err)
 }
@@ -31,9 +45,10 @@ func (c clientConn) SetWriteDeadline(t time.Time) error {
 	return networkError(c.Conn.SetWriteDeadline(t))
 }
 
+// networkError replaces the errors of a closed pipe, which would look like those of a hook.
 func networkError(err error) error {
-	if err == io.ErrClosedPipe {
-		return io.EOF
+	if err == io.ErrClosedPipe || err == io.EOF {
+		return errDown
 	}
 	return err
 }

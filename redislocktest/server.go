@@ -18,6 +18,7 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -34,14 +35,14 @@ import (
 type Server struct {
 	t     testing.TB
 	redis *miniredis.Miniredis
+	down  atomic.Bool
 
 	// mu guards the following fields. It is also held while TTLs are counted down.
 	mu      sync.Mutex
 	counted time.Time // until when TTLs have been counted down
-	down    bool
-	ended   bool // the test has ended
+	ended   bool      // the test has ended
 	clients []*redis.Client
-	conns   []net.Conn // the server's ends, since the last Down
+	conns   []net.Conn // the server's ends
 }
 
 // NewServer starts a server that ends with the test, even if locks are held or callers wait then.
@@ -86,6 +87,11 @@ func (s *Server) Client() *redis.Client {
 		// A caller that waits for a connection reuses a timer of go-redis, which may belong to the
 		// bubble of another test.
 		PoolSize: 1000,
+
+		// A subscription holds a mutex while it repeats its handshake. If it slept meanwhile,
+		// simulated time would stop for good.
+		MinRetryBackoff: -1,
+		MaxRetryBackoff: -1,
 	})
 
 	s.mu.Lock()
@@ -109,40 +115,27 @@ func (s *Server) Lose(key string) {
 	}
 }
 
-// Down begins an outage: the server closes all connections, and new ones at once. It keeps its
-// data, and TTLs go on passing.
-func (s *Server) Down() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	s.down = true
-	for _, conn := range s.conns {
-		_ = conn.Close()
-	}
-	s.conns = nil
-}
+// Down begins an outage, in which all commands fail with an error of the network. The server keeps
+// its data, and TTLs go on passing.
+func (s *Server) Down() { s.down.Store(true) }
 
 // Up ends an outage.
-func (s *Server) Up() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.down = s.ended
-}
+func (s *Server) Up() { s.down.Store(false) }
 
-// dial returns a new connection. During an outage, that is a closed one and not an error, because
-// go-redis prints a line for each dial that fails.
+// dial returns a new connection. If the server is away, that is a closed one and not an error,
+// because go-redis prints a line for each dial that fails.
 func (s *Server) dial(context.Context, string, string) (net.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
 	dialed, served := net.Pipe()
-	if s.down {
+	if s.ended || s.down.Load() {
 		_ = served.Close()
 	} else {
 		s.conns = append(s.conns, served)
 		s.redis.Server().ServeConn(&serverConn{Conn: served, received: s.countDown})
 	}
-	return clientConn{dialed}, nil
+	return clientConn{dialed, &s.down}, nil
 }
 
 // countDown counts down all TTLs to the current time, which miniredis does not do by itself.
@@ -169,9 +162,11 @@ func (s *Server) end() {
 	s.mu.Lock()
 	s.ended = true
 	clients := s.clients
+	for _, conn := range s.conns {
+		_ = conn.Close()
+	}
 	s.mu.Unlock()
 
-	s.Down()
 	for _, client := range clients {
 		_ = client.Close()
 	}

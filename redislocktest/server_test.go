@@ -3,7 +3,7 @@ package redislocktest_test
 import (
 	"context"
 	"fmt"
-	"io"
+	"net"
 	"os"
 	"strings"
 	"sync"
@@ -57,7 +57,8 @@ func TestServer_ttlPasses(t *testing.T) {
 		_, err := redislock.Obtain(t.Context(), server.Client(), "key", ttl, nil)
 		require.NoError(t, err)
 
-		_, err = redislock.Obtain(t.Context(), server.Client(), "key", time.Minute, &redislock.Options{MaxWait: time.Minute})
+		waiting := &redislock.Options{MaxWait: time.Minute}
+		_, err = redislock.Obtain(t.Context(), server.Client(), "key", time.Minute, waiting)
 		require.NoError(t, err)
 		assert.GreaterOrEqual(t, time.Since(start), ttl)
 	})
@@ -159,12 +160,50 @@ func TestServer_Down(t *testing.T) {
 
 		server.Down()
 		_, err = lock.TTL(t.Context())
-		assert.ErrorIs(t, err, io.EOF)
+		assert.ErrorAs(t, err, new(net.Error))
 		_, err = redislock.Obtain(t.Context(), server.Client(), "another", time.Hour, nil)
-		assert.ErrorIs(t, err, io.EOF)
+		assert.ErrorAs(t, err, new(net.Error))
 
 		server.Up()
 		assert.NoError(t, lock.Release(t.Context()))
+	})
+}
+
+// After an outage, the first command succeeds, however many connections were idle.
+func TestServer_Up(t *testing.T) {
+	inBothTimes(t, func(t *testing.T, server *redislocktest.Server) {
+		client := server.Client()
+		var conns []*redis.Conn
+		for range 20 {
+			conn := client.Conn()
+			require.NoError(t, conn.Ping(t.Context()).Err())
+			conns = append(conns, conn)
+		}
+		for _, conn := range conns {
+			require.NoError(t, conn.Close()) // returns it to the pool
+		}
+
+		server.Down()
+		server.Up()
+		assert.NoError(t, client.Ping(t.Context()).Err())
+	})
+}
+
+// Simulated time goes on while the subscription of a waiter tries to reconnect.
+func TestServer_Down_withAWaiter(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		server := redislocktest.NewServer(t)
+		_, err := redislock.Obtain(t.Context(), server.Client(), "key", time.Minute, nil)
+		require.NoError(t, err)
+		time.AfterFunc(5*time.Second, server.Down)
+		time.AfterFunc(2*time.Minute, server.Up)
+
+		start := time.Now()
+		waiting := &redislock.Options{RetryStrategy: redislock.FairQueue(), MaxWait: time.Hour}
+		_, err = redislock.Obtain(t.Context(), server.Client(), "key", time.Minute, waiting)
+		require.NoError(t, err)
+		assert.WithinRange(t, time.Now(), start.Add(2*time.Minute), start.Add(2*time.Minute+2*time.Second))
 	})
 }
 
