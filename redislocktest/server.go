@@ -47,9 +47,11 @@ type Server struct {
 
 // NewServer starts a server that ends with the test, even if locks are held or callers wait then.
 //
-// To use the simulated time of testing/synctest, call NewServer inside of the bubble.
+// To use the simulated time of testing/synctest, call NewServer inside of the bubble. In real time,
+// a lock that is still held is lost after the test, so its Logger must not write to t.
 func NewServer(t testing.TB) *Server {
 	t.Helper()
+	windDownAfter(t)
 	s := &Server{t: t, redis: miniredis.NewMiniRedis(), counted: time.Now()}
 	if err := s.redis.Start(); err != nil {
 		t.Fatal("redislocktest:", err)
@@ -100,8 +102,8 @@ func (s *Server) Client() *redis.Client {
 	return client
 }
 
-// Lose deletes a lock, as a restart of Redis does. key must contain the prefix of the client, if
-// that has one.
+// Lose deletes one lock, as a restart of Redis does to all. key must contain the prefix of the
+// client, if that has one. On a quorum, call Lose for each server.
 //
 // The next caller or waiter gets the lock. Its holders learn of the loss at their next refresh, or
 // when they release it.
@@ -154,9 +156,6 @@ func (s *Server) countDownLocked() {
 	}
 }
 
-// windDown is more than the goroutines of the library need to find out that their client is closed.
-const windDown = time.Minute
-
 // end closes the server and its clients.
 func (s *Server) end() {
 	s.mu.Lock()
@@ -168,13 +167,43 @@ func (s *Server) end() {
 	s.mu.Unlock()
 
 	for _, client := range clients {
+		awaitIdle(client)
 		_ = client.Close()
 	}
 	s.redis.Close()
+}
 
-	// A bubble panics if it ends while a goroutine waits for a timer. Only simulated time has no
-	// monotonic reading, which Round removes.
-	if now := time.Now(); now == now.Round(0) {
-		time.Sleep(windDown)
+// awaitIdle waits for a moment until no command of client is under way. go-redis prints a line if
+// it is closed just before a command returns its connection.
+func awaitIdle(client *redis.Client) {
+	for range 100 {
+		if stats := client.PoolStats(); stats.TotalConns == stats.IdleConns {
+			return
+		}
+		time.Sleep(time.Millisecond)
+	}
+}
+
+// windDown is the simulated time that passes after a test, so that its locks expire and its callers
+// give up.
+const windDown = 24 * time.Hour
+
+// windingDown has the contexts of the tests for which windDownAfter was called.
+var windingDown sync.Map
+
+// windDownAfter lets simulated time pass when all servers of a test have ended, because a bubble
+// panics if it ends while a goroutine waits for a timer. It must precede the first of the servers.
+func windDownAfter(t testing.TB) {
+	now := time.Now()
+	if now != now.Round(0) { // only simulated time has no monotonic reading, which Round removes
+		return
+	}
+
+	test := t.Context()
+	if _, known := windingDown.LoadOrStore(test, true); !known {
+		t.Cleanup(func() {
+			windingDown.Delete(test)
+			time.Sleep(windDown)
+		})
 	}
 }

@@ -243,3 +243,26 @@ func TestServer_endsInTheMiddle(t *testing.T) {
 		})
 	}
 }
+
+// A bubble may end while work waits for the end of a long lock on a quorum, and while a caller
+// sleeps between two tries.
+func TestServer_endsWithLongWaits(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var clients []redislock.RedisClient
+		for range 3 {
+			clients = append(clients, redislocktest.NewServer(t).Client())
+		}
+		locker := redislock.NewQuorum(clients...)
+		watched := &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)}
+		go locker.Do(context.Background(), "key", time.Hour, watched, func(ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		synctest.Wait()
+
+		slow := &redislock.Options{RetryStrategy: redislock.LinearBackoff(10 * time.Minute)}
+		go locker.Obtain(context.Background(), "key", time.Hour, slow)
+		synctest.Wait()
+	})
+}

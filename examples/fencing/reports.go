@@ -48,6 +48,10 @@ func (r *reports) edit(ctx context.Context, id int, ttl time.Duration, work func
 // compares by <=, because a holder may write several times.
 func (r *reports) write(ctx context.Context, id int, body string) error {
 	fence := redislock.FromContext(ctx).FenceToken()
+	if fence == 0 {
+		return errors.New("a report is written without its lock")
+	}
+
 	result, err := r.db.ExecContext(ctx, `
 		INSERT INTO report (id, body, fence) VALUES (?, ?, ?)
 		ON CONFLICT (id) DO UPDATE SET body = excluded.body, fence = excluded.fence
