@@ -200,7 +200,7 @@ func ExampleClient_Do() {
 	err = locker.Do(ctx, "my-key", time.Minute, opt, func(ctx context.Context) error {
 		client.Del(ctx, "my-key") // as a restart of the server might
 		<-ctx.Done()
-		return fmt.Errorf("interrupted: %w", ctx.Err())
+		return ctx.Err()
 	})
 	fmt.Println(err)
 	fmt.Println("lost:", errors.Is(err, redislock.ErrLockNotHeld))
@@ -208,8 +208,7 @@ func ExampleClient_Do() {
 	// Output:
 	// working with the lock: <nil>
 	// done: <nil>
-	// interrupted: context canceled
-	// redislock: lock not held: its key is gone or somebody else's
+	// redislock: lock not held: its key is gone or somebody else's; the function has returned: context canceled
 	// lost: true
 }
 
@@ -637,7 +636,11 @@ func withPlace(
 				}
 			}
 			// The number of a holder that has crashed may expire later than its turn.
-			time.Sleep(100 * time.Millisecond)
+			select {
+			case <-time.After(100 * time.Millisecond):
+			case <-ctx.Done():
+				return ctx.Err()
+			}
 		}
 	})
 }

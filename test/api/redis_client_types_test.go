@@ -227,3 +227,74 @@ func TestClients_hiddenRingIsDown(t *testing.T) {
 	})
 	require.Error(t, err)
 }
+
+// A guardedClient has a circuit breaker in front of its scripts.
+type guardedClient struct {
+	redistest.Commands
+	client *redis.Client
+	open   *atomic.Bool
+}
+
+// These stand for the methods that an embedded *redis.Client would promote.
+func (c guardedClient) Options() *redis.Options     { return c.client.Options() }
+func (c guardedClient) PoolStats() *redis.PoolStats { return c.client.PoolStats() }
+
+func (c guardedClient) EvalSha(ctx context.Context, digest string, keys []string, args ...any) *redis.Cmd {
+	if c.open.Load() {
+		return redis.NewCmdResult(nil, errors.New("the circuit breaker is open"))
+	}
+	return c.Commands.EvalSha(ctx, digest, keys, args...)
+}
+
+// A client that has had a connection is no test double, even before its first lock. So a call waits
+// until its circuit breaker closes.
+func TestClients_firstLockBehindABreaker(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		rdb := redistest.Simulated(t)
+		var open atomic.Bool
+		open.Store(true)
+		time.AfterFunc(5*time.Second, func() { open.Store(false) })
+
+		obtain(t, guardedClient{Commands: rdb, client: rdb, open: &open}, &redislock.Options{MaxWait: ttl})
+	})
+}
+
+// The first lock of a client is granted, but a hook returns an error. The lock does not stay taken.
+func TestClients_firstLockFailsByAHook(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		rdb := redistest.Simulated(t)
+		warmUp(t, redistest.Another(t, rdb), nil) // so that Redis knows the script
+		errSlow := errors.New("the call has taken too long")
+		rdb.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
+			if err := next(); redistest.CommandName(cmds[0]) != "obtain" {
+				return err
+			}
+			return errSlow
+		}))
+
+		_, err := redislock.Obtain(t.Context(), rdb, key, time.Hour, nil)
+		require.ErrorIs(t, err, errSlow)
+		awaitFree(t, rdb)
+	})
+}
+
+// A generatedMock fails its test if a method is called that it does not expect.
+type generatedMock struct {
+	scripter
+	t *testing.T
+}
+
+func (m generatedMock) PoolStats() *redis.PoolStats {
+	m.t.Error("unexpected call of PoolStats")
+	return nil
+}
+
+// To tell a test double from a client, the library calls no method of redis.UniversalClient.
+func TestClients_generatedMock(t *testing.T) {
+	t.Parallel()
+	mock := generatedMock{scripter{answer: func(context.Context, string) (any, error) { return nil, errWork }}, t}
+	_, err := redislock.Obtain(t.Context(), mock, key, ttl, &redislock.Options{MaxWait: ttl})
+	assert.Equal(t, errWork, err)
+}
