@@ -29,8 +29,10 @@ const DefaultHoldAtLeast = time.Second
 // The key of the lock is the prefix of client and the name of the job ([gocron.WithName]). The lock
 // is refreshed for as long as the job runs. If the process dies, the lock is free after ttl.
 //
-// Set HoldAtLeast to half of the interval of the jobs. A [gocron.DurationJob] needs all of it,
-// because it counts from the start of each scheduler. The default is [DefaultHoldAtLeast].
+// Set HoldAtLeast to half of the interval of the jobs. A [gocron.DurationJob] needs nine tenths of
+// the interval, because it counts from the start of each scheduler. With the whole interval, runs
+// are skipped. With [gocron.WithLimitConcurrentJobs], HoldAtLeast must also be longer than the
+// longest wait for a turn. The default is [DefaultHoldAtLeast].
 //
 // With [redislock.SkipIfTaken] as the RetryStrategy, a run outlasts an outage of Redis. By default,
 // a scheduler tries once. Do not let it wait for other holders, because it would run the job again.
@@ -124,8 +126,10 @@ func (l *locker) Lock(ctx context.Context, key string) (gocron.Lock, error) {
 	}
 
 	if others := l.used.remove(key); others && errors.Is(err, redislock.ErrNotObtained) {
-		err = fmt.Errorf("rlgocron: job %q is not run, because this process runs a job of that name already: "+
-			"if they are different jobs, give each a name by gocron.WithName: %w", key, err)
+		err = fmt.Errorf("rlgocron: job %q is not run, because this process runs a job of that name, "+
+			"or has begun one within the HoldAtLeast of %v: "+
+			"for a single job, keep HoldAtLeast at nine tenths of the interval or less; "+
+			"if they are different jobs, give each a name by gocron.WithName: %w", key, opt.HoldAtLeast, err)
 		opt.Logger.Warn(err.Error())
 		return nil, err
 	}
