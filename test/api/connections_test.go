@@ -6,6 +6,7 @@ import (
 	"context"
 	"net"
 	"os"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -34,7 +35,10 @@ func (onlyCommands) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.Pr
 // A watched lock is kept as long as one of the two pools works, on one server and on a quorum.
 func TestTickWatchdog_onePoolFails(t *testing.T) {
 	t.Parallel()
-	silent := func([]redis.Cmder, func() error) error {
+	silent := func(cmds []redis.Cmder, next func() error) error {
+		if !strings.HasPrefix(cmds[0].Name(), "eval") {
+			return next() // the handshake of a connection
+		}
 		time.Sleep(ttl / 6)
 		return &net.OpError{Op: "read", Err: os.ErrDeadlineExceeded}
 	}

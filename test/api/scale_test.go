@@ -22,18 +22,24 @@ var (
 	scaleLocks = flag.Int("scale.locks", 5000, "number of locks that TestScale watches")
 	scaleTime  = flag.Duration("scale.time", 7*time.Second, "how long TestScale watches them")
 	scaleTTL   = flag.Duration("scale.ttl", 6*time.Second, "TTL of the locks, which are refreshed three times as often")
+	scaleAuto  = flag.Bool("scale.auto", false, "whether TestScale uses an AutoPipeliner")
 )
 
 // TestScale watches many locks on a real server. None of them is lost, and they take few goroutines
 // and little memory:
 //
-//	go test -run TestScale -v . -scale.locks 100000 -scale.ttl 15s -scale.time 60s
+//	go test -run TestScale -v ./test/api -scale.locks 100000 -scale.ttl 15s -scale.time 60s
 func TestScale(t *testing.T) {
 	if !inOwnProcess(t) {
 		return
 	}
 	redistest.NoLeaks(t)
-	rdb := redistest.Start(t).Client()
+	client := redistest.Start(t).Client()
+	var rdb redislock.RedisClient = client
+	if *scaleAuto {
+		rdb = redistest.AutoPipeliner(t, client, "AutoPipeline")
+	}
+	locker := redislock.New(rdb)
 	n := *scaleLocks
 	locks := make([]*redislock.Lock, 2*n)
 	forEach := func(first, last int, do func(i int)) {
@@ -51,7 +57,7 @@ func TestScale(t *testing.T) {
 	obtain := func(first, last int, opt *redislock.Options) {
 		forEach(first, last, func(i int) {
 			var err error
-			locks[i], err = redislock.Obtain(t.Context(), rdb, fmt.Sprint(i), *scaleTTL, opt)
+			locks[i], err = locker.Obtain(t.Context(), fmt.Sprint(i), *scaleTTL, opt)
 			assert.NoError(t, err)
 		})
 	}
