@@ -25,7 +25,11 @@ func Main(m *testing.M) int {
 		return m.Run() // which leaves goroutines, and computes
 	}
 	runManyAtOnce()
-	debug.SetGCPercent(400) // the embedded servers make much garbage, and little of it lives long
+
+	// The embedded servers make much garbage, and little of it lives long.
+	debug.SetGCPercent(1600)
+	debug.SetMemoryLimit(1 << 30)
+
 	before := runtime.NumGoroutine()
 	code := m.Run()
 	for end := time.Now().Add(leakPatience); runtime.NumGoroutine() > before; time.Sleep(10 * time.Millisecond) {

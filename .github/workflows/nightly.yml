@@ -1,0 +1,21 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: '17 2 * * *'
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    runs-on: ubuntu-24.04
+    container: golang:1.27-bookworm # .ci/nightly takes servers from Debian's packages
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # tests build an earlier version
+      - run: git config --system --add safe.directory '*' # the clone belongs to the runner's user
+      - run: .ci/nightly
