@@ -4,6 +4,7 @@ package redislock_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log"
@@ -20,17 +21,22 @@ import (
 	"github.com/bsm/redislock"
 )
 
-// connect stands for redis.NewClient with the address of your server. The examples
-// run on an embedded one.
-func connect() (client *redis.Client, closeClient func()) {
+// startRedis starts an embedded server, on which the examples run.
+func startRedis() (addr string, stop func()) {
 	server, err := miniredis.Run()
 	if err != nil {
 		log.Fatal(err)
 	}
-	client = redis.NewClient(&redis.Options{Addr: server.Addr()})
+	return server.Addr(), server.Close
+}
+
+// connect stands for redis.NewClient with the address of your server.
+func connect() (client *redis.Client, closeClient func()) {
+	addr, stop := startRedis()
+	client = redis.NewClient(&redis.Options{Addr: addr, ContextTimeoutEnabled: true})
 	return client, func() {
 		_ = client.Close()
-		server.Close()
+		stop()
 	}
 }
 
@@ -354,7 +360,7 @@ func ExampleClient_ObtainMulti() {
 	// <nil> <nil>
 }
 
-// Whoever knows the token of a lock can obtain it again, from another process too.
+// A caller that knows the token of a lock can obtain it again, even in another process.
 func ExampleOptions_token() {
 	client, closeClient := connect()
 	defer closeClient()
@@ -376,15 +382,24 @@ func ExampleOptions_token() {
 	// worker-17;step 2
 }
 
-// Three independent servers: the lock survives the failure of any one of them.
+// With three independent servers, a lock survives the failure of one, and with five that of two.
 func ExampleNewQuorum() {
-	var clients []redislock.RedisClient
+	var nodes []redislock.RedisClient
 	for range 3 {
-		client, closeClient := connect()
-		defer closeClient()
-		clients = append(clients, client)
+		addr, stop := startRedis()
+		defer stop()
+		client := redis.NewClient(&redis.Options{
+			Addr:                  addr,
+			ContextTimeoutEnabled: true,
+
+			// Do not repeat a command on a node that is down, because the other nodes are enough.
+			MaxRetries:    -1,
+			DialerRetries: 1,
+		})
+		defer client.Close()
+		nodes = append(nodes, client)
 	}
-	locker := redislock.NewQuorum(clients...)
+	locker := redislock.NewQuorum(nodes...)
 	ctx := context.Background()
 
 	lock, err := locker.Obtain(ctx, "my-key", time.Minute, &redislock.Options{MaxWait: 10 * time.Second})
@@ -401,39 +416,29 @@ func ExampleNewQuorum() {
 	// held by a majority
 }
 
-// A Redis Cluster: keys that are locked together, and a fencing counter, share a
-// {hash tag}.
+// On a Redis Cluster, keys that are locked together and their fencing counter share a {hash tag},
+// so that they are in the same slot.
 func ExampleNew_cluster() {
+	addr, stop := startRedis()
+	defer stop()
 	client := redis.NewClusterClient(&redis.ClusterOptions{
-		Addrs: []string{"redis-1:6379", "redis-2:6379", "redis-3:6379"},
+		Addrs:                 []string{addr}, // some of the nodes are enough
+		ContextTimeoutEnabled: true,
 	})
 	defer client.Close()
 	ctx := context.Background()
-	lock, err := redislock.New(client).ObtainMulti(ctx, []string{"{user:1}:mail", "{user:1}:profile"}, time.Minute,
-		&redislock.Options{FenceKey: "{user:1}:fence"})
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer lock.Release(ctx)
-}
 
-// Sentinel, with a master and two replicas: the lock counts once both replicas know it,
-// so that it is still held whichever of them becomes the master.
-func ExampleNew_sentinel() {
-	client := redis.NewFailoverClient(&redis.FailoverOptions{
-		MasterName:    "primary",
-		SentinelAddrs: []string{"sentinel-1:26379", "sentinel-2:26379", "sentinel-3:26379"},
-	})
-	defer client.Close()
-	ctx := context.Background()
-	lock, err := redislock.New(client).Obtain(ctx, "my-key", time.Minute, &redislock.Options{
-		MinReplicas: 2,
-		Watchdog:    redislock.NewTickWatchdog(0),
-	})
+	keys := []string{"lock:{user:1}:mail", "lock:{user:1}:bill"}
+	opt := &redislock.Options{FenceKey: "lock:{user:1}:fence"}
+	lock, err := redislock.New(client).ObtainMulti(ctx, keys, time.Minute, opt)
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer lock.Release(ctx)
+	fmt.Println("fencing token:", lock.FenceToken())
+
+	// Output:
+	// fencing token: 1
 }
 
 // story is an observer that tells what it sees.
@@ -467,35 +472,6 @@ func ExampleClient_WithObserver() {
 	// obtain [my-key] failed waited: true
 	// hold [my-key] success waited: false
 	// release [my-key] success waited: false
-}
-
-// A job that every machine starts by the clock runs once per interval, however short it is, even if
-// the machines' clocks differ.
-func Example_onceAnInterval() {
-	client, closeClient := connect()
-	defer closeClient()
-	ctx := context.Background()
-
-	opt := &redislock.Options{
-		RetryStrategy: redislock.SkipIfTaken(),
-		MaxWait:       20 * time.Minute, // for an outage of Redis
-		HoldAtLeast:   30 * time.Minute, // half of the interval
-	}
-	hourly := func(machine string) {
-		err := redislock.New(client).Do(ctx, "report", 30*time.Minute, opt, func(context.Context) error {
-			fmt.Println(machine, "writes the report")
-			return nil
-		})
-		if err != nil {
-			fmt.Println(machine, "does not:", err)
-		}
-	}
-	hourly("Machine 1")
-	hourly("Machine 2")
-
-	// Output:
-	// Machine 1 writes the report
-	// Machine 2 does not: redislock: not obtained
 }
 
 func ExampleOptions_maxWait() {
@@ -544,66 +520,43 @@ func ExampleOptions_holdAtMost() {
 	// lost: true
 }
 
-func ExampleNewElection() {
-	client, closeClient := connect()
-	defer closeClient()
-	ctx, cancel := context.WithCancel(context.Background()) // until the process is to end
-	defer cancel()
-
-	election := redislock.NewElection(redislock.New(client), "leader", 10*time.Second, &redislock.Options{
-		Metadata: "host-1",
-	})
-	err := election.Run(ctx, func(ctx context.Context) error {
-		leader, err := election.Leader(ctx)
-		fmt.Println("leader:", leader, err)
-		fmt.Println("is it me?", election.IsLeader())
-		// Work, until ctx ends. To return is to give up the leadership.
-		return nil
-	})
-	fmt.Println("ended:", err)
-	_, err = election.Leader(ctx)
-	fmt.Println(err)
-
-	// Output:
-	// leader: host-1 <nil>
-	// is it me? true
-	// ended: <nil>
-	// redislock: nobody leads
-}
-
-// A service bears two calls at a time, whichever processes they come from. Those that have to wait
-// are served in order.
+// A slow service gets at most five calls at a time, from any number of processes.
+//
+// Use the same limit in all calls, because each compares the number of holders with its own. There
+// are no weights. A caller without a Limit waits until it is alone.
 func ExampleOptions_limit() {
 	client, closeClient := connect()
 	defer closeClient()
-	locker := redislock.New(client)
-	ctx := context.Background()
+	locker := redislock.New(client).WithOptions(&redislock.Options{
+		Limit:         5,
+		Watchdog:      redislock.NewTickWatchdog(0),
+		RetryStrategy: redislock.FairQueue(), // the other calls wait for their turn,
+		MaxWait:       time.Minute,           // for up to a minute
+	})
 
-	var calling, most atomic.Int64
-	call := func(context.Context) error {
-		now := calling.Add(1)
-		defer calling.Add(-1)
-		if now > most.Load() {
-			most.Store(now)
+	var calls atomic.Int64
+	render := func(context.Context) error {
+		defer calls.Add(-1)
+		if calls.Add(1) > 5 {
+			return errors.New("too many calls")
 		}
-		time.Sleep(10 * time.Millisecond) // the service is slow
+		time.Sleep(20 * time.Millisecond) // the service is slow
 		return nil
 	}
 
-	opt := &redislock.Options{Limit: 2, RetryStrategy: redislock.FairQueue()}
-	var callers sync.WaitGroup
-	for range 6 {
-		callers.Go(func() {
-			if err := locker.Do(ctx, "slow-service", time.Minute, opt, call); err != nil {
-				log.Println(err)
+	var requests sync.WaitGroup
+	for range 8 {
+		requests.Go(func() {
+			if err := locker.Do(context.Background(), "lock:renderer", 15*time.Second, nil, render); err != nil {
+				fmt.Println("not rendered:", err)
 			}
 		})
 	}
-	callers.Wait()
-	fmt.Println("more than two at a time:", most.Load() > 2)
+	requests.Wait()
+	fmt.Println("all requests are served")
 
 	// Output:
-	// more than two at a time: false
+	// all requests are served
 }
 
 // withPlace runs work with a number from 0 to places-1, which no other caller has meanwhile. A
@@ -738,24 +691,41 @@ func ExampleInspect() {
 	// job 1 on host-a for 1m0s
 }
 
-// One process obtains the lock, another finishes the work that was done under it.
+// One process locks an order, and puts the token into a job. A worker in another process does the
+// job, and releases the lock. Read the comment of Options.Token before you set one.
 func ExampleClient_ReleaseByToken() {
 	client, closeClient := connect()
 	defer closeClient()
 	ctx := context.Background()
 
-	lock, err := redislock.Obtain(ctx, client, "import", time.Hour, nil)
+	// The TTL must be longer than the job waits and lasts. This lock has no watchdog and no
+	// observer, because they expect the release in their own process.
+	token := rand.Text() // after a failure, submit the job again with the same token
+	_, err := redislock.Obtain(ctx, client, "lock:order:7", time.Hour, &redislock.Options{Token: token})
 	if err != nil {
-		log.Fatalln(err)
+		log.Fatal(err)
 	}
-	token := lock.Token() // is passed on with the work
 
-	other := redislock.New(client)
-	fmt.Println("released:", other.ReleaseByToken(ctx, "import", token))
-	err = other.ReleaseByToken(ctx, "import", token)
-	fmt.Println("once more:", errors.Is(err, redislock.ErrLockNotHeld))
+	// A second lock admits one worker at a time, in case the job is delivered twice.
+	worker := redislock.New(client).WithOptions(&redislock.Options{Watchdog: redislock.NewTickWatchdog(0)})
+	shipped := false // stands for a column in your database
+	for range 2 {
+		err := worker.Do(ctx, "lock:worker:7", 30*time.Second, nil, func(ctx context.Context) error {
+			if !shipped {
+				fmt.Println("shipping the order")
+				shipped = true
+			}
+			err := worker.ReleaseByToken(ctx, "lock:order:7", token)
+			if errors.Is(err, redislock.ErrLockNotHeld) {
+				return nil // it was released before
+			}
+			return err
+		})
+		fmt.Println("delivered:", err)
+	}
 
 	// Output:
-	// released: <nil>
-	// once more: true
+	// shipping the order
+	// delivered: <nil>
+	// delivered: <nil>
 }

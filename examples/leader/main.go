@@ -1,91 +1,75 @@
-//go:build unix
-
-// Command leader runs a job in one of several processes, which is elected. If that process dies,
-// another one takes over. The file to copy is candidate.go.
+// Command leader does a job in one of several processes, which is elected. If that process ends,
+// the next one takes over.
 //
-// The program starts three processes, kills a leader, and stops another one for longer than its
-// lock lasts. It uses an embedded server, or with -redis host:port a real one.
+// It needs a Redis, such as that of go run ./examples/redis. Start it in two terminals, each with
+// its own -listen, and interrupt the one that leads.
 package main
 
 import (
 	"context"
 	"flag"
-	"fmt"
-	"io"
+	"log"
+	"log/slog"
+	"net/http"
 	"os"
+	"os/signal"
+	"syscall"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
 	"github.com/bsm/redislock"
-	"github.com/bsm/redislock/internal/redistest"
 )
 
 func main() {
-	addr := flag.String("redis", "", "address of a Redis server, host:port (default: an embedded one)")
-	name := flag.String("candidate", "", "be the candidate of that name, until standard input ends")
-	key := flag.String("key", fmt.Sprintf("redislock-leader-%d", os.Getpid()), "key of the lock")
+	addr := flag.String("redis", "localhost:6379", "address of a Redis server, host:port")
+	listen := flag.String("listen", ":8080", "address to serve /ready at")
 	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
+	defer stop()
 
-	var err error
-	if *name != "" {
-		err = stand(*addr, *key, *name)
-	} else {
-		err = run(*addr, *key)
-	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "leader:", err)
-		os.Exit(1)
-	}
+	client := redis.NewClient(&redis.Options{
+		Addr:                  *addr,
+		ContextTimeoutEnabled: true,
+		MaxIdleConns:          3, // a client for the election alone: see the checklist in docs/operating.md
+	})
+	hostname, _ := os.Hostname()
+	locker := redislock.New(client).WithOptions(&redislock.Options{
+		Logger:   slog.Default(),
+		Metadata: hostname, // Election.Leader returns that of the leader
+	})
+	election := redislock.NewElection(locker, "lock:leader", 15*time.Second, nil)
+
+	http.HandleFunc("/ready", func(w http.ResponseWriter, _ *http.Request) {
+		select {
+		case <-election.Decided():
+		default:
+			http.Error(w, "not known yet who leads", http.StatusServiceUnavailable)
+		}
+	})
+	go func() { log.Println(http.ListenAndServe(*listen, nil)) }()
+
+	// Serve stands for election again after a lost leadership. Run would end the candidacy.
+	log.Println("ended:", election.Serve(ctx, lead))
 }
 
-// stand runs a candidate until standard input ends.
-func stand(addr, key, name string) error {
-	ctx, cancel := context.WithCancel(context.Background())
-	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin)
-		cancel()
-	}()
-
-	client := redis.NewClient(&redis.Options{Addr: addr, ContextTimeoutEnabled: true})
-	defer client.Close()
-	fmt.Println(name, "stands by")
-	err := newCandidate(redislock.New(client), key, name).stand(ctx)
-	if ctx.Err() != nil {
-		return nil // stand returns the error of ctx
+// lead does the leader's work, one step a second, until ctx ends.
+//
+// Keep the steps short, because the next leader may begin during the last step if the leadership
+// was lost. For long steps, pass on ctx itself, and let the next leader repeat them. If two steps
+// at a time could do harm, give the election a FenceKey.
+func lead(ctx context.Context) error {
+	log.Println("leading")
+	for ctx.Err() == nil {
+		step(context.WithoutCancel(ctx)) // a step that has begun ends by itself, even after SIGTERM
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+		}
 	}
-	return err
+	return ctx.Err()
 }
 
-// run starts the processes, and tells what happens to them.
-func run(addr, key string) error {
-	if addr == "" {
-		embedded, stop, err := redistest.RunEmbedded()
-		if err != nil {
-			return err
-		}
-		defer stop()
-		addr = embedded
-	}
-	client := redis.NewClient(&redis.Options{Addr: addr, ContextTimeoutEnabled: true})
-	defer client.Close()
-	if err := client.Ping(context.Background()).Err(); err != nil {
-		return err
-	}
-
-	s, err := newStory()
-	if err != nil {
-		return err
-	}
-	defer s.end()
-	for _, name := range []string{"Anna", "Ben", "Cleo"} {
-		if err := s.startProcess(name, "-redis", addr, "-key", key, "-candidate", name); err != nil {
-			return err
-		}
-	}
-	for _, chapter := range []func() error{s.elect, s.last, s.kill, s.suspend} {
-		if err := chapter(); err != nil {
-			return err
-		}
-	}
-	return nil
+func step(ctx context.Context) {
+	// Work for much less than the TTL.
 }

@@ -1,4 +1,4 @@
-package main
+package recipes
 
 import (
 	"context"
@@ -30,15 +30,15 @@ type catalogue struct {
 	build func(ctx context.Context) error
 }
 
-// lockTTL is how long the other processes wait if one dies while it reads or rebuilds.
-const lockTTL = 10 * time.Second
+// catalogueTTL is how long the other processes wait if one dies while it reads or rebuilds.
+const catalogueTTL = 10 * time.Second
 
 // read runs fn beside any number of other readers. If the catalogue is outdated, it is rebuilt
 // first. ctx limits the wait, too.
 func (c *catalogue) read(ctx context.Context, fn func(ctx context.Context) error) error {
 	for {
 		var outdated bool
-		err := c.locker.Do(ctx, c.key, lockTTL, c.options(true), func(ctx context.Context) (err error) {
+		err := c.locker.Do(ctx, c.key, catalogueTTL, c.options(true), func(ctx context.Context) (err error) {
 			outdated, err = c.outdated(ctx)
 			if err != nil || outdated {
 				return err
@@ -59,7 +59,7 @@ func (c *catalogue) read(ctx context.Context, fn func(ctx context.Context) error
 //
 // When it gets the lock, another process may have built the catalogue already. So it checks again.
 func (c *catalogue) rebuild(ctx context.Context) error {
-	return c.locker.Do(ctx, c.key, lockTTL, c.options(false), func(ctx context.Context) error {
+	return c.locker.Do(ctx, c.key, catalogueTTL, c.options(false), func(ctx context.Context) error {
 		outdated, err := c.outdated(ctx)
 		if err != nil || !outdated {
 			return err

@@ -1,4 +1,4 @@
-package main
+package recipes
 
 import (
 	"context"
@@ -11,12 +11,16 @@ import (
 	"github.com/bsm/redislock"
 )
 
-// lockTTL is how long a report stays locked if this process dies. While the process lives, the
+// reportTTL is how long a report stays locked if this process dies. While the process lives, the
 // watchdog refreshes the lock, so it may take longer to make a report.
-const lockTTL = 10 * time.Second
+const reportTTL = 10 * time.Second
 
 // reports serves POST /reports/{id}. Only one request at a time makes a given report, whichever
 // process receives it.
+//
+// To serve the second request after the first, set a FairQueue, and a MaxWait far below the HTTP
+// client's timeout. To answer first and work later, call Obtain in the handler, and work with
+// lock.Context(context.WithoutCancel(request.Context())) in a goroutine for which main waits.
 type reports struct {
 	locker   *redislock.Client
 	watchdog redislock.Watchdog // one for all requests
@@ -38,14 +42,14 @@ func (r *reports) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	id := request.PathValue("id")
 	var done bool
 	var failed error
-	err := r.locker.Do(ctx, r.prefix+id, lockTTL, opt, func(ctx context.Context) error {
+	err := r.locker.Do(ctx, r.prefix+id, reportTTL, opt, func(ctx context.Context) error {
 		failed = r.create(ctx, id) // this ctx also ends if the lock is lost
 		done = failed == nil
 		return failed
 	})
 
 	switch {
-	case done: // err may still say that the lock was lost
+	case done: // even if the lock was lost, because a second request would repeat the work
 		fmt.Fprintf(w, "report %s is done\n", id)
 	case request.Context().Err() != nil: // the client has gone away
 	case ctx.Err() != nil:

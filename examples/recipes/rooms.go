@@ -1,4 +1,4 @@
-package main
+package recipes
 
 import (
 	"context"
@@ -30,8 +30,8 @@ type room struct {
 	messages []string
 }
 
-// lockTTL is how long the rooms of a process that has crashed cannot be opened.
-const lockTTL = 10 * time.Second
+// roomTTL is how long the rooms of a process that has crashed cannot be opened.
+const roomTTL = 10 * time.Second
 
 // find returns a room of this process, or the address of the process that has the room. If none has
 // it, find opens it here.
@@ -42,7 +42,7 @@ func (r *rooms) find(ctx context.Context, name string) (here *room, address stri
 		}
 
 		// The mutex is free meanwhile, so an outage of Redis does not block the rooms that are here.
-		lock, err := r.locker.Obtain(ctx, r.prefix+name, lockTTL, &redislock.Options{
+		lock, err := r.locker.Obtain(ctx, r.prefix+name, roomTTL, &redislock.Options{
 			Metadata: r.address,
 			Watchdog: r.watchdog,
 		})

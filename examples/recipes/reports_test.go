@@ -1,4 +1,4 @@
-package main
+package recipes
 
 import (
 	"context"
@@ -12,9 +12,10 @@ import (
 
 	"github.com/bsm/redislock"
 	"github.com/bsm/redislock/internal/redistest"
+	"github.com/bsm/redislock/redislocktest"
 )
 
-// Each outcome of the work has its own status, including those that the story leaves out.
+// Each outcome of the work has its own status.
 func TestReports(t *testing.T) {
 	server := redistest.Embedded(t)
 	locker := redislock.New(redistest.Client(t, server.Addr()))
@@ -82,4 +83,28 @@ func TestReports(t *testing.T) {
 			assert.Empty(t, server.Keys(), "the lock is free")
 		})
 	}
+}
+
+// A request does no work while another process holds the lock, or while Redis is down.
+func TestReports_withoutTheLock(t *testing.T) {
+	server := redislocktest.NewServer(t)
+	handler := &reports{
+		locker:  redislock.New(server.Client()),
+		create:  func(context.Context, string) error { return errors.New("worked without the lock") },
+		timeout: time.Minute,
+	}
+	status := func() int {
+		request := httptest.NewRequest(http.MethodPost, "/reports/7", nil)
+		request.SetPathValue("id", "7")
+		response := httptest.NewRecorder()
+		handler.ServeHTTP(response, request)
+		return response.Code
+	}
+
+	_, err := redislock.Obtain(t.Context(), server.Client(), "7", time.Hour, nil)
+	assert.NoError(t, err)
+	assert.Equal(t, http.StatusConflict, status())
+
+	server.Down()
+	assert.Equal(t, http.StatusServiceUnavailable, status())
 }
