@@ -214,7 +214,7 @@ func ExampleClient_Do() {
 	// Output:
 	// working with the lock: <nil>
 	// done: <nil>
-	// redislock: lock not held: its key is gone or somebody else's; the function has returned: context canceled
+	// redislock: lock not held: its key is gone or somebody else's: context canceled
 	// lost: true
 }
 

@@ -23,7 +23,7 @@ func (s *Server) hasConnected() bool {
 		stats := s.client.(pool).PoolStats()
 		return stats.Hits+stats.Misses > 0
 	default:
-		return false
+		return s.autoPipelines // which is no mock, and may use only the pool for pipelines
 	}
 }
 

@@ -5,6 +5,7 @@ package api_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -297,4 +298,18 @@ func TestClients_generatedMock(t *testing.T) {
 	mock := generatedMock{scripter{answer: func(context.Context, string) (any, error) { return nil, errWork }}, t}
 	_, err := redislock.Obtain(t.Context(), mock, key, ttl, &redislock.Options{MaxWait: ttl})
 	assert.Equal(t, errWork, err)
+}
+
+// A type of the user puts "redis: " before each refusal, as go-redis does before its own errors. It
+// has no pool to ask for closed connections, and gets the usual retries.
+func TestClients_refusalLooksLikeAClosedConnection(t *testing.T) {
+	t.Parallel()
+	attempts := 0
+	obtain(t, scripter{answer: func(context.Context, string) (any, error) {
+		attempts++
+		if attempts <= 2 {
+			return nil, fmt.Errorf("redis: %w", redistest.Refusal("LOADING"))
+		}
+		return int64(1), nil
+	}}, nil)
 }
