@@ -153,22 +153,9 @@ func slotMoves(t testing.TB, s *setup) (begin, end func()) {
 	return func() { cluster.BeginMigration(key(0), from, to) }, func() { cluster.EndMigration(key(0), from, to) }
 }
 
-// badDay is the job for all outages. It lasts until all locks that were left behind have expired.
-var badDay = job{
-	Kind:    outages,
-	Clients: 4,
-	Workers: 4,
-	Hold:    20 * time.Millisecond,
-	Locks:   4,
-	WarmUp:  2 * time.Second,
-	Time:    5 * time.Second,
-	Rest:    11 * time.Second,
-}
-
 // measureOutages measures all peers during some outages. The peers have each outage at the same
 // time, but each has its own servers and its own process.
-func measureOutages(t *testing.T, outages []outage, job job) findings {
-	found := newFindings()
+func measureOutages(t *testing.T, found findings, outages []outage, job job) {
 	for _, outage := range outages {
 		t.Run(outage.name, func(t *testing.T) {
 			var mu sync.Mutex
@@ -185,7 +172,6 @@ func measureOutages(t *testing.T, outages []outage, job job) findings {
 		})
 	}
 	require.False(t, t.Failed())
-	return found
 }
 
 // measure measures a participant before, during and after the outage.
@@ -205,18 +191,14 @@ func (o outage) measure(t testing.TB, name string, job job) (found result) {
 	return found
 }
 
-// outageTables returns the table of the outages, by the heading above it.
-func outageTables(found findings) map[string]string {
+// outageTable returns the table of the outages.
+func outageTable(found findings) string {
 	var rows []string
 	for _, outage := range allOutages {
 		rows = append(rows, outage.name)
 	}
 	heads := names(peers)
-	return map[string]string{
-		"A bad day": table(rows, heads, func(row, column int) string {
-			return outageCell(found, heads[column], rows[row])
-		}),
-	}
+	return table(rows, heads, func(row, column int) string { return outageCell(found, heads[column], rows[row]) })
 }
 
 // outageCell describes how a participant got through an outage. It returns "" if that was not

@@ -13,9 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The speed of a machine changes from second to second. So the processes that measure free locks
-// take turns of some milliseconds. Each of them writes a line when it is ready for a turn, and
-// reads a line before it begins.
+// The speed of a machine changes from second to second. So the processes that measure uncontended
+// locks take turns of some milliseconds. Each of them writes a line when it is ready for a turn,
+// and reads a line before it begins.
 
 // turnLength is how long one participant works while the others wait.
 const turnLength = 20 * time.Millisecond
