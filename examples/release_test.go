@@ -97,6 +97,7 @@ func TestInstall_releaseIsRefused(t *testing.T) {
 		{version: "v2.0.0", reason: "the import path would have to change"},
 		{version: "v0.9.9", reason: "does not come after v0.10.0"},
 		{before: "touch forgotten", version: "v0.11.0", reason: "?? forgotten"},
+		{before: "echo >CHANGELOG.md; git commit -qam Forget", version: "v0.11.0", reason: "has no heading"},
 		{
 			before:  "sed -i 's/DefaultPrefix/OlderName/' rlprome/collector.go; git commit -qam Rename",
 			version: "v0.11.0",

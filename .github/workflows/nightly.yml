@@ -12,7 +12,7 @@ jobs:
   nightly:
     runs-on: ubuntu-24.04
     container: golang:1.27-bookworm # .ci/nightly takes servers from Debian's packages
-    timeout-minutes: 180
+    timeout-minutes: 300 # longer than the limits of the tests, so that a hang is reported
     steps:
       - uses: actions/checkout@v4
         with:

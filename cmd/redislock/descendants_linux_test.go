@@ -270,9 +270,11 @@ func TestDaemonStaysAfterHarmlessSignals(t *testing.T) {
 	server := redistest.Start(t)
 	tool := newTool(t)
 	p := start(t, urlOf(server), "run", key, "--", "sh", "-c",
-		tool.in(`trap 'exit 0' USR1; setsid TOOL 2>&- & wait`))
+		tool.in(`trap 'exit 0' USR1; trap 'echo reloaded' HUP; setsid TOOL 2>&- & wait; wait`))
 	tool.awaitReady(p)
 
+	p.kill(syscall.SIGHUP)
+	require.Equal(t, "reloaded", p.line())
 	p.kill(syscall.SIGWINCH)
 	p.kill(syscall.SIGUSR1)
 	assert.Zero(t, p.code())

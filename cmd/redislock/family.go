@@ -43,11 +43,16 @@ func (f *family) find(all []proc) []proc {
 // recognizes reports whether a process is a member even if its parent is none, or has ended.
 func (f *family) recognizes(p proc) bool {
 	start, seen := f.seen[p.pid]
-	return seen && start == p.start ||
-		f.leader != 0 && (p.pid == f.leader || p.group == f.leader) ||
-		f.adopter != 0 && p.parent == f.adopter ||
-		slices.Contains(p.variable(tokenEnv), f.token) ||
-		slices.Contains(p.variable(outerEnv), f.token)
+	switch {
+	case seen && start == p.start, f.leader != 0 && (p.pid == f.leader || p.group == f.leader):
+		return true
+	case f.adopter != 0:
+		// The token proves less, because a server such as pm2 or atd copies the command's
+		// variables.
+		return p.parent == f.adopter
+	default:
+		return slices.Contains(p.variable(tokenEnv), f.token) || slices.Contains(p.variable(outerEnv), f.token)
+	}
 }
 
 // withoutNested returns the members without those that run under another redislock among them. That

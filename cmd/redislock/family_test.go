@@ -41,6 +41,9 @@ func TestFamilyFindsItsMembers(t *testing.T) {
 			all:     []proc{orphan, {pid: 31, parent: 10}},
 			members: []int{31},
 		}}},
+		"a server has copied the token, and orphans are adopted": {adopter: 10, lists: []list{{
+			all: []proc{{pid: 31, parent: 2, env: "REDISLOCK_TOKEN=T"}},
+		}}},
 		"orphans with the token": {lists: []list{{
 			all: []proc{
 				{pid: 31, env: "A=b REDISLOCK_TOKEN=T make"},

@@ -38,6 +38,9 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 		var received os.Signal
 		select {
 		case <-c.changed:
+			if !c.reap() {
+				continue // ps has ended, and must not start again at once
+			}
 		case received = <-r.signals:
 		case <-lost:
 			lost = nil

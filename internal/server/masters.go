@@ -45,12 +45,15 @@ func (s *Server) learnMasters() {
 
 	go func() {
 		defer onPanic(func(any) {}) // of a hook, as in runAlone
-		ranges, err := s.client.(redis.ClusterCmdable).ClusterSlots(context.Background()).Result()
+		ctx, cancel := context.WithTimeout(context.Background(), BackgroundTimeout)
+		defer cancel()
+
+		ranges, err := s.client.(redis.ClusterCmdable).ClusterSlots(ctx).Result()
 		switch {
 		case err == nil:
 			s.masters.bySlot.Store(mastersBySlot(ranges))
 			s.masters.due.Store(now.Add(mastersMemory).UnixNano())
-		case s.Permanent(err, false):
+		case s.Permanent(err, false), classify(err).refusal == unlisted: // a proxy has its own words
 			s.masters.due.Store(math.MaxInt64)
 		}
 	}()

@@ -12,14 +12,11 @@ import (
 	"github.com/bsm/redislock/internal/server"
 )
 
-// Once an AutoPipeliner has sent several calls together, each master of its Cluster has a lane.
+// Soon after the first task of an AutoPipeliner, each master of its Cluster has a lane.
 func TestServer_Lane_behindAnAutoPipeliner(t *testing.T) {
 	t.Parallel()
 	cluster := redistest.StartCluster(t, false)
 	s := server.New(redistest.AutoPipeliner(t, cluster.Client(), "AutoPipeline"))
-	require.Nil(t, s.Lane("key").Node)
-
-	s.RunAll(t.Context(), []server.Call{count, count})
 	require.Eventually(t, func() bool { return s.Lane("key").Node != nil }, 10*time.Second, time.Millisecond)
 	for _, key := range []string{"", "foo", "bar", "123456789", "a{bar}b", "a{}b", "{", "größe", "\xff\x00"} {
 		assert.Equal(t, cluster.Masters[cluster.MasterOf(key)].Addr, s.Lane(key).Node, "%q", key)
@@ -43,7 +40,7 @@ func TestServer_Lane_autoPipelinerOfOneServer(t *testing.T) {
 	pipeliner := redistest.AutoPipeliner(t, client, "AutoPipeline")
 
 	for start := time.Now(); time.Since(start) < 3*time.Second; time.Sleep(50 * time.Millisecond) {
-		server.New(pipeliner).RunAll(t.Context(), []server.Call{count, count})
+		server.New(pipeliner).Lane("key")
 	}
 	assert.Len(t, asked, 1)
 	assert.Nil(t, server.New(pipeliner).Lane("key").Node)
