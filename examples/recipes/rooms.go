@@ -26,8 +26,7 @@ type rooms struct {
 type room struct {
 	ctx context.Context
 
-	mu       sync.Mutex
-	messages []string
+	// The state of the room, such as its messages, goes here.
 }
 
 // roomTTL is how long the rooms of a process that has crashed cannot be opened.
