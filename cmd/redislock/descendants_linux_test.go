@@ -115,6 +115,7 @@ func requireExit(t *testing.T, p *process, code int) {
 // If the lock is lost, a tool gets SIGTERM and then SIGKILL, wherever it is.
 func TestLostLockEndsATool(t *testing.T) {
 	t.Parallel()
+	redistest.TakesLong(t)
 	for where, start := range starters {
 		for place, script := range placesOfATool {
 			t.Run(where+" "+place, func(t *testing.T) {
@@ -178,6 +179,7 @@ func TestSignalKeepsTheLockForATool(t *testing.T) {
 // While it waits for a tool, the program says so once. If the lock is lost then, it kills the tool.
 func TestLockIsGuardedWhileAToolStops(t *testing.T) {
 	t.Parallel()
+	redistest.TakesLong(t)
 	server := redistest.Start(t)
 	tool := newTool(t)
 	p := start(t, urlOf(server), "run", "-ttl", "3s", key, "--", "sh", "-c", tool.in(`TOOL & wait`))

@@ -51,6 +51,7 @@ func TestRunPassesSignalsOnToWhatTheCommandHasStarted(t *testing.T) {
 
 func TestRunStopsAndContinuesTheCommand(t *testing.T) {
 	t.Parallel()
+	redistest.TakesLong(t)
 	server := redistest.Start(t)
 	p := start(t, urlOf(server), "run", "-ttl", "6s", key, "--",
 		"sh", "-c", "trap 'echo goes on' CONT; echo ready; while :; do sleep 0.01; done")

@@ -28,6 +28,10 @@ var (
 	holdersKey = redistest.Beside(key, "holders")
 )
 
+// shortTTL is for tests in which callers wait for several TTLs of simulated time. On a quorum they
+// poll meanwhile, and each script takes the embedded server a millisecond.
+const shortTTL = time.Second
+
 // forever is longer than any test, and can still be added to a time.
 const forever = time.Duration(math.MaxInt64 / 2)
 
