@@ -33,9 +33,10 @@ import (
 // It acts as if it had as many replicas as Options.MinReplicas asks for. For a quorum, start
 // several servers.
 type Server struct {
-	t     testing.TB
-	redis *miniredis.Miniredis
-	down  atomic.Bool
+	t        testing.TB
+	redis    *miniredis.Miniredis
+	down     atomic.Bool
+	commands commands // of all clients
 
 	// mu guards the following fields. It is also held while TTLs are counted down.
 	mu      sync.Mutex
@@ -95,6 +96,7 @@ func (s *Server) Client() *redis.Client {
 		MinRetryBackoff: -1,
 		MaxRetryBackoff: -1,
 	})
+	client.AddHook(&s.commands)
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -166,22 +168,11 @@ func (s *Server) end() {
 	}
 	s.mu.Unlock()
 
+	s.commands.await()
 	for _, client := range clients {
-		awaitIdle(client)
 		_ = client.Close()
 	}
 	s.redis.Close()
-}
-
-// awaitIdle waits for a moment until no command of client is under way. go-redis prints a line if
-// it is closed just before a command returns its connection.
-func awaitIdle(client *redis.Client) {
-	for range 100 {
-		if stats := client.PoolStats(); stats.TotalConns == stats.IdleConns {
-			return
-		}
-		time.Sleep(time.Millisecond)
-	}
 }
 
 // windDown is the simulated time that passes after a test, so that its locks expire and its callers
