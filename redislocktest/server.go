@@ -61,19 +61,22 @@ func NewServer(t testing.TB) *Server {
 	// This closes only the listener, without which miniredis does not start. Simulated time would
 	// stand still while a goroutine waits for the network.
 	s.redis.Server().Close()
-	s.redis.Server().SetPreHook(confirmWait)
+	s.redis.Server().SetPreHook(intercept)
 	t.Cleanup(s.end)
 	return s
 }
 
-// confirmWait answers WAIT with the number of replicas that it asks for. It reports whether it has
-// answered the command.
-func confirmWait(client *server.Peer, command string, args ...string) bool {
-	if command != "WAIT" || len(args) == 0 {
+// intercept answers some commands in the place of miniredis, and reports whether it has done so.
+func intercept(client *server.Peer, command string, args ...string) bool {
+	switch {
+	case command == "WAIT" && len(args) > 0:
+		replicas, _ := strconv.Atoi(args[0])
+		client.WriteInt(replicas)
+	case command == "CLUSTER": // miniredis may panic, because it has no listener
+		client.WriteError("ERR This instance has cluster support disabled")
+	default:
 		return false
 	}
-	replicas, _ := strconv.Atoi(args[0])
-	client.WriteInt(replicas)
 	return true
 }
 

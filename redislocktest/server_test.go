@@ -207,6 +207,13 @@ func TestServer_Down_withAWaiter(t *testing.T) {
 	})
 }
 
+// The server is no Cluster. The library asks for the slots if its client is an AutoPipeliner.
+func TestServer_isNoCluster(t *testing.T) {
+	t.Parallel()
+	err := redislocktest.NewServer(t).Client().ClusterSlots(t.Context()).Err()
+	assert.ErrorContains(t, err, "cluster support disabled")
+}
+
 // The refreshes of many locks leave in a pipeline that is longer than the buffers of both sides.
 func TestServer_longPipeline(t *testing.T) {
 	inBothTimes(t, func(t *testing.T, server *redislocktest.Server) {
