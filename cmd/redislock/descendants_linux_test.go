@@ -266,6 +266,32 @@ func TestFatalSignalReachesATool(t *testing.T) {
 	assert.Equal(t, exitSignal+int(syscall.SIGUSR2), p.code())
 }
 
+// When a terminal hangs up, the whole job gets SIGHUP. The lock is kept for a tool even if the
+// command has ended before the program handles the signal.
+func TestHangUpKeepsTheLockForATool(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	tool := newTool(t)
+	p := startAtTerminal(t, urlOf(server),
+		"run", "-ttl", "10m", key, "--", "sh", "-c", "echo $$; "+tool.in(`setsid TOOL & wait`))
+	command, err := strconv.Atoi(p.line())
+	require.NoError(t, err)
+	tool.awaitReady(p.process)
+
+	p.kill(syscall.SIGSTOP) // so that the command is faster
+	awaitState(t, "T", p.pid())
+	require.NoError(t, syscall.Kill(-p.pid(), syscall.SIGHUP))
+	awaitState(t, "Z", command)
+	p.kill(syscall.SIGCONT)
+
+	require.Equal(t, "asked", p.line())
+	require.Contains(t, p.line(), "keeping the lock")
+	assert.EqualValues(t, 1, server.Client().Exists(t.Context(), key).Val())
+
+	require.NoError(t, tool.gate.Close())
+	assert.Equal(t, 129, p.code())
+}
+
 // The daemon of a command that ends by itself stays, and does not keep the lock.
 func TestDaemonStaysAfterHarmlessSignals(t *testing.T) {
 	t.Parallel()

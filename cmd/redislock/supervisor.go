@@ -48,7 +48,6 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 		case <-poll:
 		}
 		c.reap()
-		c.spreadFatalSignal()
 
 		// Decide about the lock before passing on the signal. This process may have been stopped
 		// while the lock was lost, and then SIGCONT must not let the child continue.
@@ -58,6 +57,7 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 		if sig, ok := received.(syscall.Signal); ok && !s.killed {
 			c.pass(sig)
 		}
+		c.spreadFatalSignal()
 
 		if c.ended {
 			if !s.waitsForOthers() {
