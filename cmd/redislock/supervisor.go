@@ -118,6 +118,7 @@ func (s *supervisor) waitsForOthers() bool {
 		waited:   time.Since(s.endedAt),
 		running:  len(others) > 0 || unlisted,
 		canceled: s.child.canceled,
+		signaled: len(s.signals) > 0,
 		lockEnds: s.reason != "",
 		hopeless: s.killed && !inReach && !mayAppear,
 	}
@@ -163,6 +164,7 @@ type aftermath struct {
 	waited   time.Duration // since the command has ended
 	running  bool          // other processes of the command still run
 	canceled bool          // a signal to this process has ended the command
+	signaled bool          // a signal has arrived meanwhile, and is yet to be handled
 	lockEnds bool          // the command had to end because of the lock
 	hopeless bool          // SIGKILL has not reached the processes that are left
 }
@@ -182,7 +184,7 @@ const (
 func (a aftermath) next() step {
 	byItself := !a.canceled && !a.lockEnds
 	switch {
-	case !a.running || a.hopeless || byItself && a.waited >= signalDelay:
+	case !a.running || a.hopeless || byItself && a.waited >= signalDelay && !a.signaled:
 		return stepRelease
 	case a.waited >= othersPatience && a.lockEnds:
 		return stepKill

@@ -18,6 +18,7 @@ func TestAftermath(t *testing.T) {
 		"nothing is left":         {aftermath{canceled: true}, stepRelease},
 		"a signal may yet come":   {aftermath{running: true}, stepWait},
 		"a daemon":                {aftermath{running: true, waited: signalDelay}, stepRelease},
+		"a signal has just come":  {aftermath{running: true, signaled: true, waited: signalDelay}, stepWait},
 		"canceled":                {aftermath{running: true, canceled: true, waited: signalDelay}, stepWait},
 		"canceled, and slow":      {aftermath{running: true, canceled: true, waited: 59 * time.Second}, stepAnnounce},
 		"canceled a minute ago":   {aftermath{running: true, canceled: true, waited: time.Minute}, stepAbandon},
