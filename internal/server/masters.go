@@ -48,7 +48,7 @@ func (s *Server) learnMasters() {
 		ctx, cancel := context.WithTimeout(context.Background(), BackgroundTimeout)
 		defer cancel()
 
-		ranges, err := s.client.(redis.ClusterCmdable).ClusterSlots(ctx).Result()
+		ranges, err := s.clusterSlots(ctx)
 		switch {
 		case err == nil:
 			s.masters.bySlot.Store(mastersBySlot(ranges))
@@ -57,6 +57,17 @@ func (s *Server) learnMasters() {
 			s.masters.due.Store(math.MaxInt64)
 		}
 	}()
+}
+
+// clusterSlots sends CLUSTER SLOTS in a pipeline of its own. It may go to a master that hangs, and
+// in the queue of the AutoPipeliner it would then hold up the calls for all others.
+func (s *Server) clusterSlots(ctx context.Context) ([]redis.ClusterSlot, error) {
+	var cmd *redis.ClusterSlotsCmd
+	_, err := s.pipelines.Pipelined(ctx, func(pipe redis.Pipeliner) error {
+		cmd = pipe.ClusterSlots(ctx)
+		return nil
+	})
+	return cmd.Val(), err
 }
 
 func mastersBySlot(ranges []redis.ClusterSlot) *[slots]any {

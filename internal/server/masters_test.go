@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,6 +22,26 @@ func TestServer_Lane_behindAnAutoPipeliner(t *testing.T) {
 	for _, key := range []string{"", "foo", "bar", "123456789", "a{bar}b", "a{}b", "{", "größe", "\xff\x00"} {
 		assert.Equal(t, cluster.Masters[cluster.MasterOf(key)].Addr, s.Lane(key).Node, "%q", key)
 	}
+}
+
+// The question for the slots may go to a master that hangs. It does not hold up other commands.
+func TestServer_Lane_questionHangs(t *testing.T) {
+	t.Parallel()
+	client := redistest.Start(t).Client()
+	var asked atomic.Bool
+	client.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
+		if cmds[0].Name() == "cluster" {
+			asked.Store(true)
+			<-t.Context().Done()
+		}
+		return next()
+	}))
+	pipeliner := redistest.AutoPipeliner(t, client, "AutoPipeline")
+
+	server.New(pipeliner).Lane("key")
+	require.Eventually(t, asked.Load, 10*time.Second, time.Millisecond)
+	answers := func() bool { return pipeliner.Ping(t.Context()).Err() == nil }
+	assert.Eventually(t, answers, 10*time.Second, time.Millisecond)
 }
 
 // A single server is asked only once whether it is a Cluster.
