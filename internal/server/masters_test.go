@@ -44,25 +44,28 @@ func TestServer_Lane_questionHangs(t *testing.T) {
 	assert.Eventually(t, answers, 10*time.Second, time.Millisecond)
 }
 
-// A single server is asked only once whether it is a Cluster.
+// Once a single server has answered that it is no Cluster, it is not asked again.
 func TestServer_Lane_autoPipelinerOfOneServer(t *testing.T) {
 	t.Parallel()
 	redistest.TakesLong(t)
 	client := redistest.Start(t).Client()
-	asked := make(chan struct{}, 100)
+	var lastAsked atomic.Pointer[time.Time]
 	client.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
 		for _, cmd := range cmds {
 			if cmd.Name() == "cluster" {
-				asked <- struct{}{}
+				now := time.Now()
+				lastAsked.Store(&now)
 			}
 		}
 		return next()
 	}))
 	pipeliner := redistest.AutoPipeliner(t, client, "AutoPipeline")
 
-	for start := time.Now(); time.Since(start) < 3*time.Second; time.Sleep(50 * time.Millisecond) {
+	// On a busy machine, the question is repeated before the first answer has arrived.
+	require.Eventually(t, func() bool {
 		server.New(pipeliner).Lane("key")
-	}
-	assert.Len(t, asked, 1)
+		last := lastAsked.Load()
+		return last != nil && time.Since(*last) > 3*time.Second
+	}, 30*time.Second, 50*time.Millisecond)
 	assert.Nil(t, server.New(pipeliner).Lane("key").Node)
 }
