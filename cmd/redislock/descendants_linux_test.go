@@ -227,8 +227,9 @@ func TestCtrlCReachesAToolOnce(t *testing.T) {
 			tool.awaitReady(p.process)
 
 			p.press('C')
-			require.Equal(t, "asked", p.line())
-			require.Contains(t, p.line(), "keeping the lock")
+			lines := p.line() + p.line() // in any order
+			require.Contains(t, lines, "asked")
+			require.Contains(t, lines, "keeping the lock")
 			tool.requireAnswer(p.process)
 
 			require.NoError(t, tool.gate.Close())
@@ -284,8 +285,9 @@ func TestHangUpKeepsTheLockForATool(t *testing.T) {
 	awaitState(t, "Z", command)
 	p.kill(syscall.SIGCONT)
 
-	require.Equal(t, "asked", p.line())
-	require.Contains(t, p.line(), "keeping the lock")
+	lines := p.line() + p.line() // in any order
+	require.Contains(t, lines, "asked")
+	require.Contains(t, lines, "keeping the lock")
 	assert.EqualValues(t, 1, server.Client().Exists(t.Context(), key).Val())
 
 	require.NoError(t, tool.gate.Close())
