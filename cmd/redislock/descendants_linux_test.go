@@ -267,6 +267,21 @@ func TestFatalSignalReachesATool(t *testing.T) {
 	assert.Equal(t, exitSignal+int(syscall.SIGUSR2), p.code())
 }
 
+// A script that cleans up and fails after SIGHUP was canceled, whatever its exit code.
+func TestTrappedHangUpReachesATool(t *testing.T) {
+	t.Parallel()
+	tool := newTool(t)
+	p := start(t, urlOf(redistest.Start(t)), "run", key, "--", "sh", "-c",
+		tool.in(`trap 'exit 1' HUP; setsid TOOL & wait`))
+	tool.awaitReady(p)
+
+	p.kill(syscall.SIGHUP)
+	require.Equal(t, "asked", p.line())
+	p.awaitError("keeping the lock")
+	require.NoError(t, tool.gate.Close())
+	assert.Equal(t, 1, p.code())
+}
+
 // When a terminal hangs up, the whole job gets SIGHUP. The lock is kept for a tool even if the
 // command has ended before the program handles the signal.
 func TestHangUpKeepsTheLockForATool(t *testing.T) {
