@@ -282,6 +282,25 @@ func TestTrappedHangUpReachesATool(t *testing.T) {
 	assert.Equal(t, 1, p.code())
 }
 
+// A command that is ended because of the lock has not failed by an earlier SIGHUP. So a tool gets
+// only SIGTERM, and can clean up.
+func TestLostLockAfterAReloadAsksAToolOnce(t *testing.T) {
+	t.Parallel()
+	redistest.TakesLong(t)
+	server := redistest.Start(t)
+	tool := newTool(t)
+	p := start(t, urlOf(server), "run", "-ttl", "6s", key, "--", "sh", "-c",
+		tool.in(`trap 'echo reloaded' HUP; setsid TOOL & wait; wait`))
+	tool.awaitReady(p)
+
+	p.kill(syscall.SIGHUP)
+	require.Equal(t, "reloaded", p.line())
+	require.NoError(t, server.Client().Del(t.Context(), key).Err())
+	require.Equal(t, "asked", p.line())
+	assert.Equal(t, exitNotHeld, p.code())
+	p.noMoreLines()
+}
+
 // When a terminal hangs up, the whole job gets SIGHUP. The lock is kept for a tool even if the
 // command has ended before the program handles the signal.
 func TestHangUpKeepsTheLockForATool(t *testing.T) {

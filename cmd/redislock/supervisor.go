@@ -57,7 +57,9 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 		if sig, ok := received.(syscall.Signal); ok && !s.killed {
 			c.pass(sig)
 		}
-		c.spreadFatalSignal()
+		if s.reason == "" { // otherwise all have got SIGTERM, and may be cleaning up
+			c.spreadFatalSignal()
+		}
 
 		if c.ended {
 			if !s.waitsForOthers() {
