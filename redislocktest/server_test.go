@@ -210,7 +210,7 @@ func TestServer_Down_withAWaiter(t *testing.T) {
 // The server is no Cluster. The library asks for the slots if its client is an AutoPipeliner.
 func TestServer_isNoCluster(t *testing.T) {
 	t.Parallel()
-	err := redislocktest.NewServer(t).Client().ClusterSlots(t.Context()).Err()
+	err := redislocktest.NewServer(t).Client().Do(t.Context(), "cluster", "slots").Err()
 	assert.ErrorContains(t, err, "cluster support disabled")
 }
 
