@@ -11,8 +11,15 @@ import (
 
 // This file makes the two ends of a net.Pipe act like those of a TCP connection.
 
-// errDown is the error of a connection during an outage, and after the end of the server.
-var errDown error = &net.OpError{Op: "write", Net: "redislocktest", Err: syscall.ECONNRESET}
+// errRefused is the error of a command during an outage, and after the end of the server. It is
+// that of a dial, so the library knows that the command has not arrived, and has nothing to clean
+// up. It has two layers, because go-redis removes one from the error of a handshake.
+var errRefused = dialError(dialError(syscall.ECONNREFUSED))
+
+func dialError(err error) error { return &net.OpError{Op: "dial", Net: "redislocktest", Err: err} }
+
+// errReset is the error of a connection that is closed while its client waits for a reply.
+var errReset error = &net.OpError{Op: "read", Net: "redislocktest", Err: syscall.ECONNRESET}
 
 // A clientConn is the client's end of a connection.
 //
@@ -26,7 +33,7 @@ type clientConn struct {
 
 func (c clientConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	return n, networkError(err)
+	return n, ifClosed(err, errReset)
 }
 
 func (c clientConn) Write(b []byte) (int, error) {
@@ -34,21 +41,22 @@ func (c clientConn) Write(b []byte) (int, error) {
 		_ = c.Close()
 	}
 	n, err := c.Conn.Write(b)
-	return n, networkError(err)
+	return n, ifClosed(err, errRefused)
 }
 
 func (c clientConn) SetReadDeadline(t time.Time) error {
-	return networkError(c.Conn.SetReadDeadline(t))
+	return ifClosed(c.Conn.SetReadDeadline(t), errReset)
 }
 
 func (c clientConn) SetWriteDeadline(t time.Time) error {
-	return networkError(c.Conn.SetWriteDeadline(t))
+	return ifClosed(c.Conn.SetWriteDeadline(t), errRefused)
 }
 
-// networkError replaces the errors of a closed pipe, which would look like those of a hook.
-func networkError(err error) error {
+// ifClosed replaces the errors of a closed pipe, which would look like those of a hook, with an
+// error of the network.
+func ifClosed(err, instead error) error {
 	if err == io.ErrClosedPipe || err == io.EOF {
-		return errDown
+		return instead
 	}
 	return err
 }

@@ -122,8 +122,8 @@ func (s *Server) Lose(key string) {
 	}
 }
 
-// Down begins an outage, in which all commands fail with an error of the network. The server keeps
-// its data, and TTLs go on passing.
+// Down begins an outage, in which all commands fail as if the connection were refused. The server
+// keeps its data, and TTLs go on passing.
 func (s *Server) Down() { s.down.Store(true) }
 
 // Up ends an outage.

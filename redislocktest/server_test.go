@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/bsm/redislock"
 	"github.com/bsm/redislock/internal/redistest"
+	"github.com/bsm/redislock/internal/schedule"
 	"github.com/bsm/redislock/redislocktest"
 )
 
@@ -162,10 +164,29 @@ func TestServer_Down(t *testing.T) {
 		_, err = lock.TTL(t.Context())
 		assert.ErrorAs(t, err, new(net.Error))
 		_, err = redislock.Obtain(t.Context(), server.Client(), "another", time.Hour, nil)
-		assert.ErrorAs(t, err, new(net.Error))
+		assert.ErrorIs(t, err, syscall.ECONNREFUSED)
 
 		server.Up()
 		assert.NoError(t, lock.Release(t.Context()))
+	})
+}
+
+// A try during an outage has not arrived, so the library has nothing to clean up after it. The
+// clean-ups for all tries of a quorum would take minutes of real time.
+func TestServer_Down_leavesNothingToCleanUp(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		server := redislocktest.NewServer(t)
+		unused := server.Client()
+		connected := server.Client()
+		require.NoError(t, connected.Ping(t.Context()).Err())
+
+		server.Down()
+		for _, client := range []*redis.Client{unused, connected} {
+			_, err := redislock.Obtain(t.Context(), client, "key", time.Minute, nil)
+			require.Error(t, err)
+			assert.Zero(t, schedule.Tasks(client))
+		}
 	})
 }
 
