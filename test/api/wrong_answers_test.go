@@ -261,3 +261,41 @@ func TestContextTimeoutEnabled_isNamed(t *testing.T) {
 		})
 	}
 }
+
+// Other code has left a connection within MULTI, so Redis replies QUEUED to every command. That is
+// no yes, even if the client hides behind an interface.
+func TestObtain_queuedIsNoYes(t *testing.T) {
+	onBoth(t, func(t *testing.T, rdb *redis.Client) {
+		for _, hidden := range []bool{false, true} {
+			single := redistest.Another(t, rdb, func(o *redis.Options) { o.PoolSize = 1 })
+			var client redislock.RedisClient = single
+			if hidden {
+				client = struct{ redis.Scripter }{single}
+			}
+			warmUp(t, client, nil)
+			lock := obtain(t, client, &redislock.Options{Token: "me"})
+			require.NoError(t, single.Do(t.Context(), "multi").Err())
+
+			_, err := redislock.Obtain(t.Context(), client, key, ttl, &redislock.Options{Token: "you"})
+			assert.ErrorContains(t, err, "QUEUED")
+			assert.ErrorContains(t, lock.Refresh(t.Context(), time.Hour, nil), "QUEUED")
+			assert.ErrorContains(t, lock.Release(t.Context()), "QUEUED")
+			require.NoError(t, rdb.Del(t.Context(), key).Err())
+		}
+	})
+}
+
+// Only from a test double does any other reply mean yes.
+func TestObtain_unknownReply(t *testing.T) {
+	t.Parallel()
+	rdb := redistest.Client(t, redistest.Embedded(t).Addr())
+	require.NoError(t, rdb.Ping(t.Context()).Err())
+	rdb.AddHook(redistest.Hook(func(cmds []redis.Cmder, _ func() error) error {
+		cmds[0].(interface{ SetVal(any) }).SetVal("PONG")
+		return nil
+	}))
+	_, err := redislock.Obtain(t.Context(), rdb, key, ttl, &redislock.Options{Token: "me"})
+	assert.ErrorContains(t, err, "PONG")
+
+	obtain(t, scripter{answer: func(context.Context, string) (any, error) { return "PONG", nil }}, nil)
+}
