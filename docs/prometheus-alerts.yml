@@ -13,6 +13,17 @@ groups:
             working: somebody else may have worked at the same time. Look for an outage of Redis
             longer than the TTL, deleted or evicted keys, a failover, or a paused process. The
             Logger of the locks has the last error.
+      # Unlike increase over a minute, this works with a scrape interval of a minute, too.
+      - alert: RedislockOutage
+        expr: redislock_count{op="outage"} > redislock_count{op="outage"} offset 1m
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }}: Redis has been failing for two minutes'
+          description: >-
+            Redis is away, hangs or refuses to serve. Calls wait, and elections have no leader. The
+            Logger of the locks has the error.
       - alert: RedislockErrors
         expr: |
           sum by (job, instance) (rate(redislock_count{op=~".*_error"}[5m]))

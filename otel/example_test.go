@@ -74,4 +74,5 @@ func ExampleRegisterMetrics() {
 	// redislock.watchdog.stops {lock}
 	// redislock.watchdog.ticks {refresh}
 	// redislock.locks.lost {lock}
+	// redislock.outage.tries {try}
 }

@@ -48,6 +48,7 @@ func RegisterMetrics(provider metric.MeterProvider) (metric.Registration, error)
 	stops := counter("redislock.watchdog.stops", "{lock}", "Locks that a watchdog stopped refreshing.")
 	ticks := counter("redislock.watchdog.ticks", "{refresh}", "Refreshes that a watchdog tried.")
 	lost := counter("redislock.locks.lost", "{lock}", "Locks that were lost while their holder still wanted them.")
+	outage := counter("redislock.outage.tries", "{try}", "Tries that Redis has failed, and that are repeated.")
 	if err := errors.Join(errs...); err != nil {
 		return nil, err
 	}
@@ -62,6 +63,7 @@ func RegisterMetrics(provider metric.MeterProvider) (metric.Registration, error)
 		observer.ObserveInt64(stops, stats.WatchdogDone)
 		observer.ObserveInt64(ticks, stats.WatchdogTick)
 		observer.ObserveInt64(lost, stats.Lost)
+		observer.ObserveInt64(outage, stats.Outage)
 		return nil
 	}, counters...)
 }

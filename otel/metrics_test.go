@@ -91,6 +91,7 @@ func moveCounters(t *testing.T) map[string]int64 {
 	cancel()
 
 	failObtains(t, ended, server.Client(), lock.Key(), doomed)
+	moveOutage(t)
 	moveRefreshes(t, ended, lock)
 	failReleases(t, ended, server, lock, unreleasable)
 	ticks := moveWatchdogs(t, server.Client())
@@ -108,7 +109,8 @@ func moveCounters(t *testing.T) map[string]int64 {
 		"redislock.operations release failed":  11,
 		"redislock.operations release error":   12,
 		"redislock.operations release cancel":  9,
-		"redislock.backoffs":                   21,
+		"redislock.backoffs":                   26,
+		"redislock.outage.tries":               5,
 		"redislock.watchdog.starts":            17,
 		"redislock.watchdog.stops":             16,
 		"redislock.watchdog.ticks":             ticks,
@@ -136,8 +138,22 @@ func failObtains(t *testing.T, ended context.Context, rdb *redis.Client, held st
 	fail(t.Context(), rdb, held, &redislock.Options{
 		RetryStrategy: redislock.LimitRetry(redislock.LinearBackoff(time.Millisecond), 21),
 	}, redislock.ErrNotObtained)
-	times(3, func() { fail(t.Context(), closed, key, nil, redis.ErrClosed) })
+	times(2, func() { fail(t.Context(), closed, key, nil, redis.ErrClosed) })
 	times(4, func() { fail(ended, rdb, key, nil, context.Canceled) })
+}
+
+// moveOutage lets a call that waits fail six times.
+func moveOutage(t *testing.T) {
+	full := redistest.Embedded(t)
+	rdb := redistest.Client(t, full.Addr())
+	require.NoError(t, rdb.Ping(t.Context()).Err())
+	full.SetError("OOM no memory is left")
+
+	_, err := redislock.Obtain(t.Context(), rdb, key, ttl, &redislock.Options{
+		RetryStrategy: redislock.LimitRetry(redislock.LinearBackoff(time.Millisecond), 5),
+		MaxWait:       time.Minute,
+	})
+	require.ErrorContains(t, err, "OOM")
 }
 
 func moveRefreshes(t *testing.T, ended context.Context, lock *redislock.Lock) {
@@ -221,6 +237,7 @@ func TestRegisterMetrics(t *testing.T) {
 		"redislock.watchdog.stops":  "{lock}",
 		"redislock.watchdog.ticks":  "{refresh}",
 		"redislock.locks.lost":      "{lock}",
+		"redislock.outage.tries":    "{try}",
 	}, units)
 
 	require.NoError(t, registration.Unregister())
@@ -235,6 +252,7 @@ func TestRegisterMetrics_everyField(t *testing.T) {
 		"WatchdogDone": "redislock.watchdog.stops",
 		"WatchdogTick": "redislock.watchdog.ticks",
 		"Lost":         "redislock.locks.lost",
+		"Outage":       "redislock.outage.tries",
 	}
 	reader, provider := newReader()
 	_, err := redislockotel.RegisterMetrics(provider)
@@ -318,7 +336,7 @@ func (m refusingMeter) Int64UpDownCounter(
 func TestRefusedInstruments(t *testing.T) {
 	for _, name := range []string{
 		"redislock.operations", "redislock.backoffs", "redislock.watchdog.starts",
-		"redislock.watchdog.stops", "redislock.watchdog.ticks", "redislock.locks.lost",
+		"redislock.watchdog.stops", "redislock.watchdog.ticks", "redislock.locks.lost", "redislock.outage.tries",
 	} {
 		registration, err := redislockotel.RegisterMetrics(refusing{name: name})
 		require.ErrorIs(t, err, errRefused, name)

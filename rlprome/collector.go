@@ -31,7 +31,7 @@ const DefaultPrefix = DefaultMetricName
 //	refresh_success, refresh_failed, refresh_error, refresh_cancel
 //	backoff
 //	watchdog, watchdog_done, watchdog_tick
-//	lost
+//	lost, outage
 //
 // [redislock.Stats] says what each of them means.
 type Collector struct {
@@ -76,4 +76,5 @@ func (c *Collector) Collect(metrics chan<- prometheus.Metric) {
 	count("watchdog_done", stats.WatchdogDone)
 	count("watchdog_tick", stats.WatchdogTick)
 	count("lost", stats.Lost)
+	count("outage", stats.Outage)
 }

@@ -92,6 +92,14 @@ func everyOp(t *testing.T) {
 	})
 	require.ErrorIs(t, err, redislock.ErrNotObtained)
 
+	server.SetError("OOM no memory is left")
+	_, err = locker.Obtain(ctx, key, ttl, &redislock.Options{
+		RetryStrategy: redislock.LimitRetry(redislock.LinearBackoff(time.Millisecond), 2),
+		MaxWait:       time.Minute,
+	})
+	require.ErrorContains(t, err, "OOM")
+	server.SetError("")
+
 	require.NoError(t, held.Refresh(ctx, ttl, nil))
 	require.Error(t, held.Refresh(ctx, 0, nil))
 	require.ErrorIs(t, held.Refresh(ended, ttl, nil), context.Canceled)
@@ -138,7 +146,8 @@ func TestCollector(t *testing.T) {
 			assert.Greater(t, after[op], before[op], "Stats.%s has not grown in everyOp", field)
 		}
 	}
-	assert.EqualValues(t, 3, after["backoff"]-before["backoff"])
+	assert.EqualValues(t, 5, after["backoff"]-before["backoff"])
+	assert.EqualValues(t, 2, after["outage"]-before["outage"])
 	assert.EqualValues(t, 2, after["obtain_success"]-before["obtain_success"])
 	assert.EqualValues(t, 2, after["obtain_failed"]-before["obtain_failed"])
 }

@@ -76,3 +76,38 @@ tests:
             exp_annotations:
               summary: 'stuck: 1 % of callers wait longer than 29.8s for a lock'
               description: *long
+
+  # An outage begins after five minutes. For a it lasts five more, for b only 45 seconds. c is
+  # scraped once a minute, and at d each try hangs for half a minute.
+  - interval: 15s
+    input_series:
+      - series: 'redislock_count{op="outage",job="orders",instance="a"}'
+        values: '0x20 15+15x19 300x40'
+      - series: 'redislock_count{op="outage",job="orders",instance="b"}'
+        values: '0x20 15 30 45x60'
+      - series: 'redislock_count{op="outage",job="orders",instance="c"}'
+        values: '0x20 _x3 60 _x3 120 _x3 180 _x3 240 _x3 300x40'
+      - series: 'redislock_count{op="outage",job="orders",instance="d"}'
+        values: '0x21 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9 10x40'
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: RedislockOutage
+      - eval_time: 8m
+        alertname: RedislockOutage
+        exp_alerts:
+          - exp_labels: {severity: warning, op: outage, job: orders, instance: a}
+            exp_annotations:
+              summary: 'a: Redis has been failing for two minutes'
+              description: &outage
+                'Redis is away, hangs or refuses to serve. Calls wait, and elections have no leader.
+                The Logger of the locks has the error.'
+          - exp_labels: {severity: warning, op: outage, job: orders, instance: c}
+            exp_annotations:
+              summary: 'c: Redis has been failing for two minutes'
+              description: *outage
+          - exp_labels: {severity: warning, op: outage, job: orders, instance: d}
+            exp_annotations:
+              summary: 'd: Redis has been failing for two minutes'
+              description: *outage
+      - eval_time: 11m
+        alertname: RedislockOutage

@@ -78,7 +78,7 @@ func TestScrape(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			url := start(t, addr())
-			assert.Len(t, values(scrape(t, url)["redislock_count"]), 17)
+			assert.Len(t, values(scrape(t, url)["redislock_count"]), 18)
 
 			for metric, labels := range map[string][]string{
 				"redislock_count": {

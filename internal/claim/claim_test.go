@@ -242,7 +242,7 @@ func TestClaim_hopeless(t *testing.T) {
 func TestClaim_MayComeLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		claim, _ := claimOn(always(io.EOF), false)
-		assert.Equal(t, io.EOF, claim.Refresh(t.Context(), request.RefreshCall(time.Hour)).Err)
+		assert.Equal(t, io.EOF, claim.Refresh(t.Context(), request.ShortenCall(time.Hour)).Err)
 		assert.False(t, claim.MayComeLate())
 		assert.Equal(t, io.EOF, claim.Take(t.Context(), request.TakeCall()).Err)
 		assert.True(t, claim.MayComeLate())

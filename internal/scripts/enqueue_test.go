@@ -19,7 +19,7 @@ func TestRequest_entries(t *testing.T) {
 		}, func(l *lockTest, before holders) {
 			l.setHolders(before)
 			r := request("1 me")
-			for _, call := range []server.Call{r.TakeCall(), r.heartbeat(""), r.RefreshCall(m)} {
+			for _, call := range []server.Call{r.TakeCall(), r.heartbeat(""), r.ShortenCall(m)} {
 				l.requireAnswer(no, call)
 				l.requireWaiting()
 			}

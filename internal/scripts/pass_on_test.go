@@ -113,7 +113,7 @@ func TestRequest_released(t *testing.T) {
 					continue
 				}
 				for _, call := range []server.Call{
-					r.TakeCall(), r.heartbeat(""), r.RefreshCall(m), r.RenewCall(m),
+					r.TakeCall(), r.heartbeat(""), r.ShortenCall(m), r.RenewCall(m),
 					r.ReleaseCall(time.Time{}), r.ReleaseCall(time.Now().Add(m)),
 				} {
 					l.requireAnswer(no, call)

@@ -394,7 +394,7 @@ func TestRequest_Refresh(t *testing.T) {
 				each(l.with(t), rows, func(l *lockTest, c change) {
 					call := request(c.who).RenewCall(m)
 					if exactly {
-						call = request(c.who).RefreshCall(m)
+						call = request(c.who).ShortenCall(m)
 					}
 					l.requireChange(c, call)
 				})
@@ -408,8 +408,8 @@ func TestRequest_Refresh(t *testing.T) {
 			who := slices.Sorted(maps.Keys(before))[0]
 			after := maps.Clone(before)
 			after[who] = m
-			l.requireChange(change{before, who, yes, nil}, request(who).RenewCall(m))
-			l.requireChange(change{before, who, yes, after}, request(who).RefreshCall(m))
+			l.requireChange(change{before, who, answer{number: KeptLonger}, nil}, request(who).RenewCall(m))
+			l.requireChange(change{before, who, yes, after}, request(who).ShortenCall(m))
 		})
 	})
 }
@@ -424,7 +424,7 @@ func TestRequest_stale(t *testing.T) {
 			l.setHolders(before)
 			r := request("2 me")
 			for _, call := range []server.Call{
-				r.RefreshCall(m), r.RenewCall(m), r.heartbeat(""), r.ReleaseCall(time.Time{}),
+				r.ShortenCall(m), r.RenewCall(m), r.heartbeat(""), r.ReleaseCall(time.Time{}),
 				ReleaseByTokenCall("key", "her"),
 			} {
 				l.requireAnswer(no, call)
@@ -485,7 +485,7 @@ func TestRequest_atTheMoment(t *testing.T) {
 		"ends next":        {holders{"2 me": micro}, "2 me", yes, holders{"2 me": m}},
 		"ends now":         {holders{"2 me": 0, "2 you": h}, "2 me", no, nil},
 		"ends now, shared": {holders{"0 me": 0}, "0 me", no, nil},
-	}, func(l *lockTest, c change) { l.requireChange(c, request(c.who).RefreshCall(m)) })
+	}, func(l *lockTest, c change) { l.requireChange(c, request(c.who).ShortenCall(m)) })
 
 	for _, release := range []server.Call{request("2 me").ReleaseCall(time.Time{}), ReleaseByTokenCall("key", "me")} {
 		each(l, map[string]change{
@@ -587,7 +587,7 @@ func TestRequest_withoutMemory(t *testing.T) {
 		r := request(kind + "me")
 		l.requireAnswer(yes, r.RenewCall(2*h))
 		l.requireHolders(holders{kind + "me": 2 * h})
-		l.requireAnswer(yes, r.RefreshCall(h))
+		l.requireAnswer(yes, r.ShortenCall(h))
 		l.requireHolders(holders{kind + "me": h})
 		l.requireAnswer(yes, r.heartbeat(""))
 		require.NoError(t, l.server.Run(t.Context(), InspectCall("key", false)).Err)

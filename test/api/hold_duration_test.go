@@ -365,7 +365,6 @@ func TestHoldAtMost_shorterThanTheTTL(t *testing.T) {
 			time.Sleep(4 * time.Second)
 			require.NoError(t, lock.Refresh(t.Context(), time.Second, nil))
 			requireLeft(lock, time.Second)
-			time.Sleep(time.Nanosecond) // otherwise, the refreshes would overlap
 			require.NoError(t, lock.Refresh(t.Context(), time.Hour, nil))
 			requireLeft(lock, 6*time.Second)
 

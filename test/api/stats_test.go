@@ -4,7 +4,11 @@ package api_test
 
 import (
 	"context"
+	"net"
+	"os"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -106,9 +110,69 @@ func TestStats_everyField(t *testing.T) {
 			_ = obtain(t, rdb, nil).Release(ctx)
 			_ = obtain(t, rdb, nil).Release(canceled)
 			_ = new(redislock.Lock).Release(ctx)
+
+			rdb.AddHook(redistest.Hook(func([]redis.Cmder, func() error) error { return redistest.Refusal("OOM") }))
+			_, _ = redislock.Obtain(ctx, rdb, key, ttl, &redislock.Options{MaxWait: time.Second})
 		})
 		for field, count := range redistest.Counters(grown) {
 			assert.Positive(t, count, "Stats.%s has not grown: let GetStats read it, and this test move it", field)
 		}
 	})
+}
+
+// Outage grows for as long as Redis fails, although no call returns. It does not grow while callers
+// wait for each other, or a watchdog succeeds.
+func TestStats_outage(t *testing.T) {
+	const long = time.Hour
+	callers := map[string]func(context.Context, *redislock.Client){
+		"polling": func(ctx context.Context, locker *redislock.Client) {
+			_, _ = locker.Obtain(ctx, key, ttl, &redislock.Options{
+				RetryStrategy: redislock.LinearBackoff(5 * time.Second),
+				MaxWait:       long,
+			})
+		},
+		"candidate": func(ctx context.Context, locker *redislock.Client) {
+			opt := &redislock.Options{RetryStrategy: redislock.FairQueue()}
+			_ = candidate(locker, opt).Run(ctx, func(context.Context) error { return nil })
+		},
+		"watchdog": func(ctx context.Context, locker *redislock.Client) {
+			opt := &redislock.Options{Watchdog: redislock.NewTickWatchdog(5 * time.Second)}
+			_ = locker.Do(ctx, "another", 5*time.Minute, opt, func(ctx context.Context) error {
+				<-ctx.Done()
+				return nil
+			})
+		},
+	}
+	failures := map[string]func() error{
+		"away":    func() error { return &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED} },
+		"hangs":   func() error { time.Sleep(5 * time.Second); return os.ErrDeadlineExceeded },
+		"refuses": func() error { return redistest.Refusal("MISCONF the disk is full") },
+	}
+	grows := func(within time.Duration) bool { return statsDuring(func() { time.Sleep(within) }).Outage > 0 }
+
+	for name, call := range callers {
+		for how, fail := range failures {
+			t.Run(name+" "+how, func(t *testing.T) {
+				inSimulatedTime(t, func(t *testing.T, locker *redislock.Client, nodes []*redis.Client) {
+					var failing atomic.Bool
+					for _, node := range nodes {
+						node.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
+							if failing.Load() {
+								return fail()
+							}
+							return next()
+						}))
+					}
+					_, err := locker.Obtain(t.Context(), key, long, nil)
+					require.NoError(t, err)
+					go call(t.Context(), locker)
+					assert.False(t, grows(6*time.Second), "before the outage")
+
+					failing.Store(true)
+					assert.True(t, grows(45*time.Second), "at its beginning")
+					assert.True(t, grows(45*time.Second), "while it lasts")
+				})
+			})
+		}
+	}
 }

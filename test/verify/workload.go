@@ -444,15 +444,38 @@ func (w *worker) use(
 			return err
 		})
 
+	case opt.Watchdog == nil && opt.Token == "" && w.random.IntN(5) == 0:
+		ttl = w.refreshInTurn(ctx, t, lock, ttl)
+
+	// A watched lock keeps its TTL, because the watchdog needs time for another try. So does a lock
+	// with a custom token, because a late call by the token sets its own TTL.
 	case w.seldom():
-		// A watched lock keeps its TTL, because the watchdog needs time for another try. So does a
-		// lock with a custom token, because a late call by the token sets its own TTL.
-		if opt.Watchdog == nil && opt.Token == "" {
-			ttl = ttl/2 + w.upTo(ttl)
-		}
 		t.Refresh = w.record(func() error { return lock.Refresh(ctx, ttl, nil) })
 	}
 	return held, ttl
+}
+
+// refreshInTurn gives a lock a shorter TTL, and then some of mixed lengths. It returns the longest
+// TTL that Redis may have.
+func (w *worker) refreshInTurn(ctx context.Context, t *turn, lock *redislock.Lock, ttl time.Duration) time.Duration {
+	lengths := []time.Duration{lockTTL * 3 / 4, lockTTL, lockTTL * 3 / 2, ttl}
+	began := clock()
+	next := lengths[0]
+	for range 2 + w.random.IntN(3) {
+		ttl = max(ttl, next)
+		t.Refresh = w.record(func() error { return lock.Refresh(ctx, next, nil) })
+		w.look(t, lock)
+		next = lengths[w.random.IntN(len(lengths))]
+	}
+
+	// If a command was not answered in time, it may still arrive, and set its TTL.
+	if clock()-began >= patience {
+		for range 30 {
+			time.Sleep(lockTTL / 10)
+			w.look(t, lock)
+		}
+	}
+	return ttl
 }
 
 // look checks that Redis has the lock while its holder relies on it, if the client can look.
