@@ -22,8 +22,8 @@ import (
 // A refresh that shortens the TTL limits the lock for good if one of its commands is not answered,
 // even if a retry succeeds, because that command may still arrive. Each later refresh then extends
 // the lock only by that shorter TTL, although it returns nil and gives the key the TTL that it asks
-// for. [Lock.ValidUntil] tells until when the lock is held. On a quorum, this happens only if no
-// majority has answered all such commands.
+// for. [Lock.ValidUntil] tells until when the lock is held. A quorum is not limited as long as a
+// majority of its nodes has answered every command that shortens the TTL.
 func (l *Lock) Refresh(ctx context.Context, ttl time.Duration, opt *Options) error {
 	err := l.orNever().refresh(ctx, ttl, opt)
 	stats.refresh.count(err, ctx.Err() == context.Canceled)
@@ -98,9 +98,8 @@ func (l *Lock) sendRefresh(ctx context.Context, ttl time.Duration, shortens bool
 	}
 
 	// The lease counts a shorter TTL from now on, so the watchdog has to refresh the lock in time
-	// for that. If it tries while this refresh is under way, a quorum turns it away.
+	// for that.
 	l.hastenWatchdog()
-	defer l.hastenWatchdog()
 	r := l.claim.Refresh(ctx, callFor(refresh.TTL))
 	return r.Reply, l.finishRefresh(refresh, r)
 }

@@ -20,7 +20,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }}: Redis has been failing for two minutes'
+          summary: '{{ $labels.instance }}: Redis keeps failing'
           description: >-
             Redis is away, hangs or refuses to serve. Calls wait, and elections have no leader. The
             Logger of the locks has the error.

@@ -97,17 +97,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, op: outage, job: orders, instance: a}
             exp_annotations:
-              summary: 'a: Redis has been failing for two minutes'
+              summary: 'a: Redis keeps failing'
               description: &outage
                 'Redis is away, hangs or refuses to serve. Calls wait, and elections have no leader.
                 The Logger of the locks has the error.'
           - exp_labels: {severity: warning, op: outage, job: orders, instance: c}
             exp_annotations:
-              summary: 'c: Redis has been failing for two minutes'
+              summary: 'c: Redis keeps failing'
               description: *outage
           - exp_labels: {severity: warning, op: outage, job: orders, instance: d}
             exp_annotations:
-              summary: 'd: Redis has been failing for two minutes'
+              summary: 'd: Redis keeps failing'
               description: *outage
       - eval_time: 11m
         alertname: RedislockOutage

@@ -137,7 +137,7 @@ func TestStats_outage(t *testing.T) {
 		},
 		"watchdog": func(ctx context.Context, locker *redislock.Client) {
 			opt := &redislock.Options{Watchdog: redislock.NewTickWatchdog(5 * time.Second)}
-			_ = locker.Do(ctx, "another", 5*time.Minute, opt, func(ctx context.Context) error {
+			_ = locker.Do(ctx, "another", long, opt, func(ctx context.Context) error {
 				<-ctx.Done()
 				return nil
 			})
@@ -169,10 +169,34 @@ func TestStats_outage(t *testing.T) {
 					assert.False(t, grows(6*time.Second), "before the outage")
 
 					failing.Store(true)
-					assert.True(t, grows(45*time.Second), "at its beginning")
-					assert.True(t, grows(45*time.Second), "while it lasts")
+					assert.True(t, grows(time.Minute), "at its beginning")
+					assert.True(t, grows(time.Minute), "in its second minute")
+					assert.True(t, grows(time.Minute), "in its third minute")
 				})
 			})
 		}
 	}
+}
+
+// A refresh of the watchdog may meet one of the holder on the nodes of a quorum. That is no outage.
+func TestStats_refreshesMeetOnAQuorum(t *testing.T) {
+	onQuorum(t, func(t *testing.T, locker *redislock.Client, nodes []*redis.Client) {
+		lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)})
+		require.NoError(t, err)
+		synctest.Wait()
+		for _, node := range nodes {
+			node.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
+				time.Sleep(time.Second)
+				return next()
+			}))
+		}
+
+		got := statsDuring(func() {
+			for start := time.Now(); time.Since(start) < ttl/2; {
+				require.NoError(t, lock.Refresh(t.Context(), ttl, nil))
+			}
+		})
+		assert.Positive(t, got.WatchdogTick)
+		assert.Zero(t, got.Outage)
+	})
 }
