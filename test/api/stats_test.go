@@ -169,6 +169,7 @@ func TestStats_outage(t *testing.T) {
 					assert.False(t, grows(6*time.Second), "before the outage")
 
 					failing.Store(true)
+					defer failing.Store(false)
 					assert.True(t, grows(time.Minute), "at its beginning")
 					assert.True(t, grows(time.Minute), "in its second minute")
 					assert.True(t, grows(time.Minute), "in its third minute")
