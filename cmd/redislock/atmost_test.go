@@ -33,10 +33,10 @@ func TestAtMostAsItIsPrinted(t *testing.T) {
 		end := begin.Add(r.atMost)
 		g := newGuard(end, r.ttl, r.atMost)
 
-		_, toTerm := g.look(begin, end)
-		sig, toKill := g.look(begin.Add(toTerm), end)
+		_, termAt := g.look(begin, end)
+		sig, killAt := g.look(termAt, end)
 		assert.Equal(t, syscall.SIGTERM, sig)
-		assert.Equal(t, row[2], toTerm.Round(100*time.Millisecond).String())
-		assert.Equal(t, row[3], (toTerm + toKill).Round(100*time.Millisecond).String())
+		assert.Equal(t, row[2], termAt.Sub(begin).Round(100*time.Millisecond).String())
+		assert.Equal(t, row[3], killAt.Sub(begin).Round(100*time.Millisecond).String())
 	}
 }

@@ -41,8 +41,8 @@ func TestFatalSignal(t *testing.T) {
 		"killed by one of them":     {status: syscall.WaitStatus(syscall.SIGUSR1), want: syscall.SIGUSR1},
 		"with the code of one":      {status: exit(exitSignal + 1), after: time.Hour, want: syscall.SIGHUP},
 		"fails soon":                {status: exit(1), after: time.Second, want: syscall.SIGHUP},
+		"exits with 0 soon":         {status: exit(0), after: time.Second, want: syscall.SIGHUP},
 		"fails long after a reload": {status: exit(1), after: hangUpPatience},
-		"succeeds":                  {status: exit(0)},
 	} {
 		c := child{
 			status: test.status,

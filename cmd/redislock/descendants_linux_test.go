@@ -146,6 +146,23 @@ func TestAtMostEndsATool(t *testing.T) {
 	assert.False(t, tool.runs())
 }
 
+// Among thousands of processes, a list takes long. The command and its group are killed in time
+// all the same.
+func TestSlowListsDoNotDelaySIGKILL(t *testing.T) {
+	t.Parallel()
+	redistest.TakesLong(t)
+	server := redistest.Start(t)
+	tool := newTool(t)
+	p := startVia(t, urlOf(server), []string{"env", roleEnv + "=program among many"},
+		"run", "-at-most", "30s", "-ttl", "30s", key, "--", "sh", "-c", tool.in(`trap : TERM; TOOL & wait; wait`))
+	tool.awaitReady(p)
+
+	require.Equal(t, "asked", p.line())
+	require.Eventually(t, func() bool { return !tool.runs() }, patience, time.Millisecond)
+	assert.EqualValues(t, 1, server.Client().Exists(t.Context(), key).Val(), "the tool has outlived the lock")
+	assert.Equal(t, exitNotHeld, p.code())
+}
+
 // After SIGTERM, a tool gets the signal once, and the lock is kept until the tool has ended.
 func TestSignalKeepsTheLockForATool(t *testing.T) {
 	t.Parallel()
@@ -216,8 +233,8 @@ func TestLockIsKeptForAMinuteAtMost(t *testing.T) {
 func TestCtrlCReachesAToolOnce(t *testing.T) {
 	t.Parallel()
 	for place, script := range map[string]string{
-		"the same group":  `env --default-signal=INT TOOL & wait`,
-		"another session": `setsid env --default-signal=INT TOOL & wait`,
+		"the same group": `env --default-signal=INT TOOL & wait`,
+		"another group":  `set -m; env --default-signal=INT TOOL & set +m; wait`,
 	} {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
@@ -234,6 +251,53 @@ func TestCtrlCReachesAToolOnce(t *testing.T) {
 
 			require.NoError(t, tool.gate.Close())
 			assert.Equal(t, 130, p.code())
+		})
+	}
+}
+
+// A helper in the background ignores Ctrl-C. A second Ctrl-C ends the wait for it.
+func TestSecondCtrlCEndsTheWait(t *testing.T) {
+	t.Parallel()
+	server := redistest.Start(t)
+	helper := newTool(t)
+	shell := []string{"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh"}
+	p := startAtTerminalVia(t, urlOf(server), shell, "run", key, "--", "sh", "-c", helper.in(`TOOL & wait`))
+	helper.awaitReady(p.process)
+
+	p.press('C')
+	require.Contains(t, p.line(), "for up to a minute or until Ctrl-C")
+	assert.EqualValues(t, 1, server.Client().Exists(t.Context(), key).Val())
+
+	p.press('C')
+	require.Contains(t, p.line(), "without waiting for sh")
+	require.Equal(t, "exit 130", p.line())
+	assert.Zero(t, server.Client().Exists(t.Context(), key).Val())
+}
+
+// Ctrl-C does not reach a daemon, and the lock is not kept for one. If the command goes on and
+// succeeds, the lock is not kept for a helper at the terminal either.
+func TestCtrlCSparesADaemon(t *testing.T) {
+	t.Parallel()
+	const daemon = `setsid env --default-signal=INT TOOL &`
+	for name, test := range map[string]struct{ script, exit string }{
+		"it ends the command":         {daemon + ` wait`, "exit 130"},
+		"the command goes on":         {`trap : INT; ` + daemon + ` wait; exit 0`, "exit 0"},
+		"it goes on, with its helper": {`trap : INT; TOOL & wait; exit 0`, "exit 0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			tool := newTool(t)
+			shell := []string{"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh"}
+			p := startAtTerminalVia(t, urlOf(redistest.Start(t)), shell,
+				"run", key, "--", "sh", "-c", "echo $$; "+tool.in(test.script))
+			command, err := strconv.Atoi(p.line())
+			require.NoError(t, err)
+			tool.awaitReady(p.process)
+			awaitState(t, "S", command)
+
+			p.press('C')
+			require.Equal(t, test.exit, p.line())
+			tool.requireAnswer(p.process)
 		})
 	}
 }
@@ -267,19 +331,19 @@ func TestFatalSignalReachesATool(t *testing.T) {
 	assert.Equal(t, exitSignal+int(syscall.SIGUSR2), p.code())
 }
 
-// A script that cleans up and fails after SIGHUP was canceled, whatever its exit code.
+// A script that cleans up and exits after SIGHUP was canceled, even if its exit code is 0.
 func TestTrappedHangUpReachesATool(t *testing.T) {
 	t.Parallel()
 	tool := newTool(t)
 	p := start(t, urlOf(redistest.Start(t)), "run", key, "--", "sh", "-c",
-		tool.in(`trap 'exit 1' HUP; setsid TOOL & wait`))
+		tool.in(`trap 'exit 0' HUP; setsid TOOL & wait`))
 	tool.awaitReady(p)
 
 	p.kill(syscall.SIGHUP)
 	require.Equal(t, "asked", p.line())
 	p.awaitError("keeping the lock")
 	require.NoError(t, tool.gate.Close())
-	assert.Equal(t, 1, p.code())
+	assert.Zero(t, p.code())
 }
 
 // A command that is ended because of the lock has not failed by an earlier SIGHUP. So a tool gets
@@ -334,11 +398,9 @@ func TestDaemonStaysAfterHarmlessSignals(t *testing.T) {
 	server := redistest.Start(t)
 	tool := newTool(t)
 	p := start(t, urlOf(server), "run", key, "--", "sh", "-c",
-		tool.in(`trap 'exit 0' USR1; trap 'echo reloaded' HUP; setsid TOOL 2>&- & wait; wait`))
+		tool.in(`trap 'exit 0' USR1; setsid TOOL 2>&- & wait`))
 	tool.awaitReady(p)
 
-	p.kill(syscall.SIGHUP)
-	require.Equal(t, "reloaded", p.line())
 	p.kill(syscall.SIGWINCH)
 	p.kill(syscall.SIGUSR1)
 	assert.Zero(t, p.code())

@@ -31,7 +31,7 @@ func TestExitCodes(t *testing.T) {
 		{75, here, []string{"run", "-no-wait", key, "--", "true"}},
 		{9, here, []string{"run", "-wait", "0", "-conflict-exit-code", "9", key, "--", "true"}},
 		{64, here, []string{"run", "free"}},
-		{69, away, []string{"run", "free", "--", "true"}},
+		{69, away, []string{"run", "-wait", "0", "free", "--", "true"}},
 		{126, here, []string{"run", "free", "--", "/dev/null"}},
 		{127, here, []string{"run", "free", "--", "/missing"}},
 		{0, here, []string{"inspect", key}},

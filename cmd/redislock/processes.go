@@ -15,20 +15,13 @@ import (
 
 // A proc is a process in a list of all that run on this machine. Such a list has no zombies.
 type proc struct {
-	pid    int
-	parent int
-	group  int
-	start  string // when it has started, which tells it from a later process with the same pid
-	name   string
-	env    string // its variables, separated by spaces, or empty if they cannot be read
-}
-
-// listProcesses returns the processes that run, or none if the system does not show them.
-func listProcesses() []proc {
-	if runtime.GOOS == "linux" {
-		return listByProc() // a container may have no ps
-	}
-	return listByPS()
+	pid      int
+	parent   int
+	group    int
+	terminal string // the same for all processes at one terminal
+	start    string // when it has started, which tells it from a later process with the same pid
+	name     string
+	env      string // its variables, separated by spaces, or empty if they cannot be read
 }
 
 // listByProc reads the processes from Linux's /proc.
@@ -70,11 +63,12 @@ func parseStat(stat string) (p proc, runs bool) {
 	}
 
 	p = proc{
-		pid:    int(number(pid)),
-		parent: int(number(fields[1])),
-		group:  int(number(fields[2])),
-		start:  fields[19],
-		name:   rest[:end],
+		pid:      int(number(pid)),
+		parent:   int(number(fields[1])),
+		group:    int(number(fields[2])),
+		terminal: fields[4],
+		start:    fields[19],
+		name:     rest[:end],
 	}
 
 	// A process also looks like a zombie if only its first thread has ended.
@@ -99,7 +93,7 @@ func listByPS() (all []proc) {
 	ctx, cancel := context.WithTimeout(context.Background(), psPatience)
 	defer cancel()
 	ps := exec.CommandContext(ctx, "/bin/ps", "-A", "-ww", withEnv,
-		"-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "lstart=", "-o", "command=")
+		"-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat=", "-o", "tty=", "-o", "lstart=", "-o", "command=")
 	ps.Env = []string{"LC_ALL=C"}                        // and no token, so ps is not taken for the command's
 	ps.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // out of the reach of Ctrl-C
 	out, err := ps.Output()
@@ -118,18 +112,19 @@ func listByPS() (all []proc) {
 // parsePS parses a line of listByPS's ps, and reports whether it describes a running process.
 func parsePS(line string) (p proc, runs bool) {
 	fields := strings.Fields(line)
-	if len(fields) < 10 || number(fields[0]) == 0 {
+	if len(fields) < 11 || number(fields[0]) == 0 {
 		return proc{}, false
 	}
 
 	// ps does not show where the arguments end and the variables begin, or the other way round.
-	command := fields[9:]
+	command := fields[10:]
 	p = proc{
-		pid:    int(number(fields[0])),
-		parent: int(number(fields[1])),
-		group:  int(number(fields[2])),
-		start:  strings.Join(fields[4:9], " "),
-		env:    strings.Join(command, " "),
+		pid:      int(number(fields[0])),
+		parent:   int(number(fields[1])),
+		group:    int(number(fields[2])),
+		terminal: fields[4],
+		start:    strings.Join(fields[5:10], " "),
+		env:      strings.Join(command, " "),
 	}
 
 	// The BSDs print the variables first. A word of a value must not get into a log as the name.

@@ -48,8 +48,8 @@ func TestListProcesses(t *testing.T) {
 
 func TestParseStat(t *testing.T) {
 	t.Parallel()
-	p, _ := parseStat("30 (a) Z (b) S 20 21 22 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4711 0\n")
-	assert.Equal(t, proc{pid: 30, parent: 20, group: 21, start: "4711", name: "a) Z (b"}, p)
+	p, _ := parseStat("30 (a) Z (b) S 20 21 22 34816 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4711 0\n")
+	assert.Equal(t, proc{pid: 30, parent: 20, group: 21, terminal: "34816", start: "4711", name: "a) Z (b"}, p)
 
 	for stat, want := range map[string]bool{
 		"30 (a) T 20 21 22 0 -1 0 0 0 0 0 0 0 0 0 20 0 1 0 4711 0": true,
@@ -65,15 +65,17 @@ func TestParseStat(t *testing.T) {
 
 func TestParsePS(t *testing.T) {
 	t.Parallel()
-	p, _ := parsePS("   30    20    21 Ss+  Mon May  6 12:00:00 2024 make all A=b\n")
-	assert.Equal(t,
-		proc{pid: 30, parent: 20, group: 21, start: "Mon May 6 12:00:00 2024", name: "make", env: "make all A=b"}, p)
-	p, _ = parsePS("30 20 21 I Mon May  6 12:00:00 2024 PASSWORD=very secret make\n")
+	p, _ := parsePS("   30    20    21 Ss+ ttys001 Mon May  6 12:00:00 2024 make all A=b\n")
+	assert.Equal(t, proc{
+		pid: 30, parent: 20, group: 21, terminal: "ttys001",
+		start: "Mon May 6 12:00:00 2024", name: "make", env: "make all A=b",
+	}, p)
+	p, _ = parsePS("30 20 21 I ?? Mon May  6 12:00:00 2024 PASSWORD=very secret make\n")
 	assert.Empty(t, p.name)
 
 	for line, want := range map[string]bool{
-		"30 20 21 T Mon May  6 12:00:00 2024 make":                 true,
-		"30 20 21 Z+ Mon May  6 12:00:00 2024 <defunct>":           false,
+		"30 20 21 T ?? Mon May  6 12:00:00 2024 make":              true,
+		"30 20 21 Z+ ?? Mon May  6 12:00:00 2024 <defunct>":        false,
 		"the second line of an argument that has many words in it": false,
 		"": false,
 	} {

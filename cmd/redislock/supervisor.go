@@ -23,8 +23,8 @@ type supervisor struct {
 	reason    string    // why the command had to end, or empty
 	killed    bool      // SIGKILL was sent
 	endedAt   time.Time // when the command itself has ended, or zero
-	announced bool      // the user was told which processes keep the lock
-	warned    bool      // the user was told that a process cannot be ended
+	announced bool      // the user was told which processes keep the lock, unless -quiet is set
+	impatient bool      // the user has typed a key since
 }
 
 // watchOver passes signals on to the child until the lock may be released. If the lock is about to
@@ -51,10 +51,12 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 
 		// Decide about the lock before passing on the signal. This process may have been stopped
 		// while the lock was lost, and then SIGCONT must not let the child continue.
-		if !s.endedByItself() {
-			look = time.After(s.guardLock())
+		endedByItself := c.ended && !c.canceled && s.reason == ""
+		if !endedByItself || c.keyTyped {
+			look = time.After(time.Until(s.guardLock()))
 		}
 		if sig, ok := received.(syscall.Signal); ok && !s.killed {
+			s.impatient = s.announced && c.isKey(sig)
 			c.pass(sig)
 		}
 		if s.reason == "" { // otherwise all have got SIGTERM, and may be cleaning up
@@ -70,39 +72,32 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 	}
 }
 
-// endedByItself reports whether the command has ended, and neither a signal nor the lock made it.
-func (s *supervisor) endedByItself() bool {
-	return s.child.ended && !s.child.canceled && s.reason == ""
-}
-
 // guardLock ends the command's processes if the lock demands it. It returns when to call it again.
-func (s *supervisor) guardLock() (again time.Duration) {
+func (s *supervisor) guardLock() (again time.Time) {
 	if s.reason == "" && time.Until(s.lock.ValidUntil()) <= s.guard.grace {
 		s.refresh(s.lock)
 	}
 
 	sig, again := s.guard.look(time.Now(), s.lock.ValidUntil())
-	if sig != 0 {
-		s.end(sig)
+	if sig != 0 && s.reason == "" {
+		s.reason = s.whyEnded(s.lock)
+	}
+	switch sig {
+	case syscall.SIGTERM:
+		s.child.signal(everyProcess, sig, syscall.SIGCONT) // a stopped process could not handle it
+	case syscall.SIGKILL:
+		s.kill()
 	}
 	return again
 }
 
-// end sends SIGTERM or SIGKILL to the command's processes, because the lock ends.
-func (s *supervisor) end(sig syscall.Signal) {
-	s.child.end(sig)
-	if s.reason == "" {
-		s.reason = s.whyEnded(s.lock)
-	}
-	if sig != syscall.SIGKILL {
-		return
-	}
-
-	s.killed = true
-	if _, members := s.child.list(); !s.warned && slices.ContainsFunc(members, outOfReach) {
-		s.warned = true
+// kill kills the command's processes, and says if that is not permitted.
+func (s *supervisor) kill() {
+	s.child.kill()
+	if _, members := s.child.list(); !s.killed && slices.ContainsFunc(members, outOfReach) {
 		say("cannot end the command, which runs as another user: it goes on although %s", s.reason)
 	}
+	s.killed = true
 }
 
 // waitsForOthers reports whether the lock is kept for other processes of a command that has ended.
@@ -117,33 +112,44 @@ func (s *supervisor) waitsForOthers() bool {
 	unlisted := len(others) == 0 && s.child.adopter != 0 && !s.child.childless
 	mayAppear := unlisted && len(all) > 0
 	state := aftermath{
-		waited:   time.Since(s.endedAt),
-		running:  len(others) > 0 || unlisted,
-		canceled: s.child.canceled,
-		signaled: len(s.signals) > 0,
-		lockEnds: s.reason != "",
-		hopeless: s.killed && !inReach && !mayAppear,
+		waited:    time.Since(s.endedAt),
+		running:   len(others) > 0 || unlisted,
+		canceled:  s.child.canceled,
+		impatient: s.impatient,
+		signaled:  len(s.signals) > 0,
+		lockEnds:  s.reason != "",
+		hopeless:  s.killed && !inReach && !mayAppear,
+	}
+	if !state.canceled && !state.lockEnds && s.child.keyTyped && s.child.failure() != nil {
+		others = slices.DeleteFunc(others, s.child.isDaemon) // no signal has asked them to end
+		state.canceled = len(others) > 0 || unlisted
 	}
 
 	switch state.next() {
 	case stepRelease:
 		return false
 	case stepKill:
-		s.end(syscall.SIGKILL)
+		s.kill()
 		return false
 	case stepAbandon:
-		say("releasing the lock of %q after a minute, without waiting for %s", s.key, describeProcesses(others))
+		say("releasing the lock of %q without waiting for %s", s.key, describeProcesses(others))
 		return false
 	case stepAnnounce:
 		if !s.announced && !s.quiet {
-			s.announced = true
-
-			// A terminal that takes no output must not hold up the guard.
-			go say("the command has ended; keeping the lock of %q for up to a minute, waiting for %s",
-				s.key, describeProcesses(others))
+			go s.announce(others) // a terminal that takes no output must not hold up the guard
 		}
+		s.announced = true
 	}
 	return true
+}
+
+// announce says for which processes the lock is kept.
+func (s *supervisor) announce(others []proc) {
+	limit := "for up to a minute"
+	if s.child.atTerminal {
+		limit += " or until Ctrl-C"
+	}
+	say("the command has ended; keeping the lock of %q %s, waiting for %s", s.key, limit, describeProcesses(others))
 }
 
 const (
@@ -163,12 +169,13 @@ const (
 
 // An aftermath is the state of things after the command itself has ended.
 type aftermath struct {
-	waited   time.Duration // since the command has ended
-	running  bool          // other processes of the command still run
-	canceled bool          // a signal to this process has ended the command
-	signaled bool          // a signal has arrived meanwhile, and is yet to be handled
-	lockEnds bool          // the command had to end because of the lock
-	hopeless bool          // SIGKILL has not reached the processes that are left
+	waited    time.Duration // since the command has ended
+	running   bool          // other processes of the command still run
+	canceled  bool          // a signal to this process has ended the command
+	impatient bool          // the user has typed a key to end the wait
+	signaled  bool          // a signal has arrived meanwhile, and is yet to be handled
+	lockEnds  bool          // the command had to end because of the lock
+	hopeless  bool          // SIGKILL has not reached the processes that are left
 }
 
 // A step is what to do in an aftermath.
@@ -190,9 +197,9 @@ func (a aftermath) next() step {
 		return stepRelease
 	case a.waited >= othersPatience && a.lockEnds:
 		return stepKill
-	case a.waited >= othersPatience:
+	case a.waited >= othersPatience, a.impatient && !a.lockEnds:
 		return stepAbandon
-	case a.waited >= announceAfter && !a.lockEnds:
+	case a.waited >= announceAfter && !a.lockEnds && !a.signaled: // or that would count as impatience
 		return stepAnnounce
 	default:
 		return stepWait
