@@ -159,7 +159,7 @@ func TestSlowListsDoNotDelaySIGKILL(t *testing.T) {
 
 	require.Equal(t, "asked", p.line())
 	require.Eventually(t, func() bool { return !tool.runs() }, patience, time.Millisecond)
-	assert.EqualValues(t, 1, server.Client().Exists(t.Context(), key).Val(), "the tool has outlived the lock")
+	assert.Greater(t, server.Client().PTTL(t.Context(), key).Val(), time.Second/2, "3 s should be left")
 	assert.Equal(t, exitNotHeld, p.code())
 }
 
