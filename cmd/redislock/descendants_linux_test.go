@@ -235,6 +235,7 @@ func TestCtrlCReachesAToolOnce(t *testing.T) {
 	for place, script := range map[string]string{
 		"the same group": `env --default-signal=INT TOOL & wait`,
 		"another group":  `set -m; env --default-signal=INT TOOL & set +m; wait`,
+		"the usual trap": `trap 'exit 0' INT; set -m; env --default-signal=INT TOOL & set +m; wait`,
 	} {
 		t.Run(place, func(t *testing.T) {
 			t.Parallel()
@@ -250,7 +251,7 @@ func TestCtrlCReachesAToolOnce(t *testing.T) {
 			tool.requireAnswer(p.process)
 
 			require.NoError(t, tool.gate.Close())
-			assert.Equal(t, 130, p.code())
+			assert.Equal(t, place == "the usual trap", p.code() == 0)
 		})
 	}
 }
@@ -272,6 +273,26 @@ func TestSecondCtrlCEndsTheWait(t *testing.T) {
 	require.Contains(t, p.line(), "without waiting for sh")
 	require.Equal(t, "exit 130", p.line())
 	assert.Zero(t, server.Client().Exists(t.Context(), key).Val())
+}
+
+// A hang-up during the wait after Ctrl-C has not ended the command, so a daemon does not get it.
+func TestHangUpAfterCtrlCSparesADaemon(t *testing.T) {
+	t.Parallel()
+	daemon := newTool(t)
+	helper := newTool(t)
+	shell := []string{"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh"}
+	p := startAtTerminalVia(t, urlOf(redistest.Start(t)), shell, "run", key, "--", "sh", "-c",
+		daemon.in(`echo $PPID; setsid TOOL & `)+helper.in(`TOOL & wait`))
+	program, err := strconv.Atoi(p.line())
+	require.NoError(t, err)
+	require.Equal(t, "readyready", p.line()+p.line())
+
+	p.press('C')
+	require.Contains(t, p.line(), "keeping the lock")
+	require.NoError(t, syscall.Kill(program, syscall.SIGHUP))
+	require.NoError(t, helper.gate.Close())
+	require.Equal(t, "exit 130", p.line())
+	daemon.requireAnswer(p.process)
 }
 
 // Ctrl-C does not reach a daemon, and the lock is not kept for one. If the command goes on and

@@ -52,14 +52,14 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 		// Decide about the lock before passing on the signal. This process may have been stopped
 		// while the lock was lost, and then SIGCONT must not let the child continue.
 		endedByItself := c.ended && !c.canceled && s.reason == ""
-		if !endedByItself || c.keyTyped {
+		if !endedByItself || c.keyed != nil {
 			look = time.After(time.Until(s.guardLock()))
 		}
 		if sig, ok := received.(syscall.Signal); ok && !s.killed {
 			s.impatient = s.announced && c.isKey(sig)
 			c.pass(sig)
 		}
-		if s.reason == "" { // otherwise all have got SIGTERM, and may be cleaning up
+		if s.reason == "" && !s.announced { // otherwise all have been asked, and may be cleaning up
 			c.spreadFatalSignal()
 		}
 
@@ -120,8 +120,8 @@ func (s *supervisor) waitsForOthers() bool {
 		lockEnds:  s.reason != "",
 		hopeless:  s.killed && !inReach && !mayAppear,
 	}
-	if !state.canceled && !state.lockEnds && s.child.keyTyped && s.child.failure() != nil {
-		others = slices.DeleteFunc(others, s.child.isDaemon) // no signal has asked them to end
+	if s.child.keyed != nil && !state.canceled && !state.lockEnds {
+		others = slices.DeleteFunc(others, s.child.outlivesKey)
 		state.canceled = len(others) > 0 || unlisted
 	}
 
