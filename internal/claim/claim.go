@@ -47,9 +47,6 @@ func (c *Claim) Note(r server.Result) {
 
 // MayComeLate reports whether a command that may take the lock was not answered.
 func (c *Claim) MayComeLate() bool {
-	if c.orphan.Load() == nil {
-		return false
-	}
 	o := c.lockOrphan()
 	defer o.mu.Unlock()
 	return o.mayComeLate
@@ -67,7 +64,7 @@ func (c *Claim) Release(ctx context.Context, call server.Call) server.Result {
 	}
 
 	// Permanent may ask the Redis client whether it is closed, so call it without the mutex.
-	permanent := r.Err != nil && c.Permanent(r.Err, true)
+	permanent := c.Permanent(r.Err, true)
 
 	o := c.lockOrphan()
 	defer o.mu.Unlock()
@@ -107,9 +104,7 @@ func (c *Claim) Lose() {}
 
 // lockOrphan returns the orphan of the claim, with its mutex locked.
 func (c *Claim) lockOrphan() *orphan {
-	if c.orphan.Load() == nil {
-		c.orphan.CompareAndSwap(nil, &orphan{server: c.Server})
-	}
+	c.orphan.CompareAndSwap(nil, &orphan{server: c.Server})
 	o := c.orphan.Load()
 	o.mu.Lock()
 	return o
