@@ -29,7 +29,7 @@ func (s *Server) hasConnected() bool {
 
 // idleConnections returns how many idle connections one of go-redis' own clients has.
 func (s *Server) idleConnections() uint64 {
-	if !s.accepted.Load() && !s.hasConnected() {
+	if !s.hasConnected() {
 		return 0 // the client of a Cluster may not know its nodes, and would ask for them
 	}
 	stats := s.client.(pool).PoolStats()
