@@ -1,8 +1,10 @@
 package server_test
 
 import (
+	"io"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -44,28 +46,36 @@ func TestServer_Lane_questionHangs(t *testing.T) {
 	assert.Eventually(t, answers, 10*time.Second, time.Millisecond)
 }
 
-// Once a single server has answered that it is no Cluster, it is not asked again.
-func TestServer_Lane_autoPipelinerOfOneServer(t *testing.T) {
-	t.Parallel()
-	redistest.TakesLong(t)
-	client := redistest.Start(t).Client()
-	var lastAsked atomic.Pointer[time.Time]
-	client.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
-		for _, cmd := range cmds {
-			if cmd.Name() == "cluster" {
-				now := time.Now()
-				lastAsked.Store(&now)
-			}
-		}
-		return next()
-	}))
-	pipeliner := redistest.AutoPipeliner(t, client, "AutoPipeline")
+// The masters are asked for again soon after a failure, and rarely after an answer, because slots
+// may move. A server that is no Cluster is asked only once.
+func TestServer_Lane_asksAgain(t *testing.T) {
+	for name, test := range map[string]struct {
+		answer func() error
+		asked  int // at the start, after two seconds, and after two minutes
+	}{
+		"a Cluster":     {func() error { return nil }, 2},
+		"one server":    {func() error { return refusal("ERR This instance has cluster support disabled") }, 1},
+		"a proxy":       {func() error { return refusal("ERR not here") }, 1},
+		"an outage":     {func() error { return io.EOF }, 3},
+		"a hook panics": {func() error { panic("no user") }, 3},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				asked := 0
+				client := redistest.Client(t, redistest.Refusing(t))
+				client.AddHook(redistest.Hook(func([]redis.Cmder, func() error) error {
+					asked++
+					return test.answer()
+				}))
+				s := server.New(redistest.AutoPipeliner(t, client, "AutoPipeline"))
 
-	// On a busy machine, the question is repeated before the first answer has arrived.
-	require.Eventually(t, func() bool {
-		server.New(pipeliner).Lane("key")
-		last := lastAsked.Load()
-		return last != nil && time.Since(*last) > 3*time.Second
-	}, 30*time.Second, 50*time.Millisecond)
-	assert.Nil(t, server.New(pipeliner).Lane("key").Node)
+				for _, pause := range []time.Duration{0, 0, 2 * time.Second, 2 * time.Minute} {
+					time.Sleep(pause)
+					assert.Nil(t, s.Lane("key").Node)
+					synctest.Wait()
+				}
+				assert.Equal(t, test.asked, asked)
+			})
+		})
+	}
 }

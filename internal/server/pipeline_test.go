@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"context"
+	"io"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -93,6 +94,85 @@ func TestServer_RunAll_leavesTimeOutsideOfThePipeline(t *testing.T) {
 	})
 }
 
+// If a pipeline is slow or gets no connection, its calls are also sent outside of it. The first
+// success counts. It is indeterminate, because the other way may still take the lock.
+func TestServer_RunAll_twoWays(t *testing.T) {
+	type way struct {
+		takes time.Duration
+		err   error
+	}
+	for name, test := range map[string]struct{ inside, outside way }{
+		"the pipeline is late, but first": {way{time.Second, nil}, way{time.Minute, nil}},
+		"only the pipeline works":         {way{time.Second, nil}, way{0, redis.ErrPoolTimeout}},
+		"the dial for it times out":       {way{0, context.DeadlineExceeded}, way{0, nil}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				client := redistest.Simulated(t)
+				require.NoError(t, client.ScriptLoad(t.Context(), count.Script.Source()).Err())
+				client.AddHook(redistest.Hook(func(cmds []redis.Cmder, next func() error) error {
+					if cmds[0].Name() != "evalsha" {
+						return next()
+					}
+					way := test.outside
+					if len(cmds) > 1 {
+						way = test.inside
+					}
+
+					time.Sleep(way.takes)
+					if way.err != nil {
+						return way.err
+					}
+					return next()
+				}))
+
+				results := server.New(client).RunAll(t.Context(), []server.Call{count, count})
+				assert.Equal(t, server.Result{Reply: 2, Indeterminate: true}, results[1])
+				time.Sleep(time.Hour)
+				assert.Equal(t, "2", client.Get(t.Context(), "count").Val(), "the other way has ended")
+			})
+		})
+	}
+}
+
+// A refresh outside of a pipeline passes closed connections at once, too. After a restart of the
+// server, it would otherwise spend its lease on them.
+func TestServer_RunAll_aloneOnClosedConnections(t *testing.T) {
+	reply := replying(io.EOF, io.EOF, 2) // to a script, to its WAIT, and to all that follow
+	s := server.New(answering(t, func(redis.Cmder) (any, error) { return reply() }))
+	results := s.RunAll(t.Context(), []server.Call{confirmed(time.Minute)})
+	assert.Equal(t, []server.Result{{Reply: 2, Indeterminate: true}}, results)
+}
+
+// A breaker is a hook that fails a pipeline without setting the errors of its commands.
+type breaker struct{ redistest.Hook }
+
+func (b breaker) ProcessPipelineHook(redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return func(_ context.Context, cmds []redis.Cmder) error { return b.Hook(cmds, nil) }
+}
+
+// If only the pipeline has an error, each call that was not answered names that cause.
+func TestServer_RunAll_errorOfThePipeline(t *testing.T) {
+	const cause = refusal("WRONGPASS")
+	for name, test := range map[string]struct {
+		call     server.Call
+		answered int
+	}{
+		"a script":              {count, 0},
+		"a script before WAIT":  {confirmed(time.Minute), 0},
+		"a WAIT after a script": {confirmed(time.Minute), 1},
+	} {
+		client := redistest.Client(t, redistest.Refusing(t))
+		client.AddHook(breaker{func(cmds []redis.Cmder, _ func() error) error {
+			for _, cmd := range cmds[:test.answered] {
+				cmd.(interface{ SetVal(any) }).SetVal(int64(1))
+			}
+			return cause
+		}})
+		assert.ErrorIs(t, server.New(client).RunAll(t.Context(), []server.Call{test.call})[0].Err, cause, name)
+	}
+}
+
 // A hook works only for the contexts of the program's own calls. The process has to survive that.
 func TestServer_RunAll_hookPanics(t *testing.T) {
 	t.Parallel()
@@ -100,7 +180,8 @@ func TestServer_RunAll_hookPanics(t *testing.T) {
 	client.AddHook(redistest.Hook(func([]redis.Cmder, func() error) error { panic("no user") }))
 	results := server.New(client).RunAll(t.Context(), []server.Call{count, count})
 	require.Len(t, results, 2)
-	for _, r := range results {
+	alone := server.New(struct{ redis.Scripter }{client}).RunAll(t.Context(), []server.Call{count})
+	for _, r := range append(results, alone...) {
 		assert.EqualError(t, r.Err, "redislock: a hook of the Redis client has panicked: no user")
 		assert.True(t, r.Indeterminate, "the hook may have sent the command before")
 	}
