@@ -72,3 +72,8 @@ func TestInspect(t *testing.T) {
 		assert.Equal(t, list{list{}, list{}}, l.server.Run(t.Context(), InspectCall("key", false)).List)
 	})
 }
+
+// No other key is in the slot of a key with "{}", so a Cluster would refuse a call that names one.
+func TestInspect_exclusiveNamesOneKey(t *testing.T) {
+	assert.Equal(t, []string{"a{}b"}, InspectCall("a{}b", true).Keys)
+}

@@ -601,3 +601,13 @@ func TestRequest_withoutMemory(t *testing.T) {
 		l.requireHolders(holders{"3 member" + Released: h})
 	}
 }
+
+// A call carries what the library needs to know if Redis does not answer it.
+func TestRequest_unanswered(t *testing.T) {
+	for _, who := range []string{"0 me", "1 me", "2 me"} {
+		r := request(who)
+		assert.Equal(t, r.TTL, r.ReleaseCall(time.Time{}).TTL, "an orphan would be abandoned while it blocks the lock")
+		assert.True(t, r.ShortenCall(soon).Shortens, "a quorum would rely on a TTL that the call may still shorten")
+		assert.False(t, r.RenewCall(soon).Shortens)
+	}
+}
