@@ -71,6 +71,77 @@ func TestContext(t *testing.T) {
 	assert.Equal(t, want, got)
 }
 
+// Two requests use one lock, and each asks for several contexts. Each context has the values of its
+// own parent, and ends with its own request or with the lease.
+func TestContext_severalParents(t *testing.T) {
+	var l Lease
+	l.Start(&listener{}, time.Now(), time.Hour)
+	first, cancelFirst := context.WithCancel(t.Context())
+	second, cancelSecond := context.WithCancel(t.Context())
+	defer cancelSecond()
+
+	ofFirst := l.Context(first)
+	var ofSecond []context.Context
+	for i := range 3 {
+		ofSecond = append(ofSecond, l.Context(context.WithValue(second, row{}, i)))
+	}
+
+	cancelFirst()
+	assert.Error(t, ofFirst.Err())
+	for i, ctx := range ofSecond {
+		assert.NoError(t, ctx.Err(), "another request has ended the work")
+		assert.Equal(t, i, ctx.Value(row{}))
+	}
+
+	l.Lose()
+	for _, ctx := range ofSecond {
+		assert.Equal(t, ErrGone, context.Cause(ctx), "the work goes on without the lock")
+	}
+}
+
+// Parents that have ended share one Done channel, but each keeps its own cause.
+func TestContext_parentsHaveEnded(t *testing.T) {
+	var l Lease
+	l.Start(&listener{}, time.Now(), time.Hour)
+	for _, cause := range []error{errSilent, context.DeadlineExceeded} {
+		parent, cancel := context.WithCancelCause(t.Context())
+		cancel(cause)
+		assert.Equal(t, cause, context.Cause(l.Context(parent)))
+	}
+}
+
+// A slowParent is a context of the user's own type. Canceling its child takes a second.
+type slowParent struct {
+	context.Context
+	done chan struct{}
+}
+
+func (p slowParent) Done() <-chan struct{} { return p.done }
+
+func (p slowParent) AfterFunc(func()) (stop func() bool) {
+	return func() bool {
+		time.Sleep(time.Second)
+		return true
+	}
+}
+
+// No release is sent before all contexts have ended, even if another goroutine is canceling them.
+// Otherwise the work could go on beside that of the next holder.
+func TestContext_beforeTheRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var l Lease
+		l.Start(&listener{}, time.Now(), time.Minute)
+		l.Context(slowParent{context.Background(), make(chan struct{})})
+		work := l.Context(t.Context())
+		go l.BeginRelease()
+		synctest.Wait()
+
+		l.BeginRelease()
+		assert.Error(t, work.Err())
+		<-l.Done()
+	})
+}
+
 // All contexts have ended before Done is closed, however many there are.
 func TestContext_beforeDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
