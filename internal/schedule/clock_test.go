@@ -66,4 +66,5 @@ func TestClock_isRemoved(t *testing.T) {
 	assert.True(t, exists())
 	inRealTime.Stop()
 	assert.False(t, exists())
+	assert.False(t, inRealTime.clock.timer.Stop(), "the timer keeps the client in memory for an hour")
 }
