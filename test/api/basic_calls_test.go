@@ -21,6 +21,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/bsm/redislock"
+	"github.com/bsm/redislock/internal/lease"
 	"github.com/bsm/redislock/internal/redistest"
 )
 
@@ -182,8 +183,11 @@ func TestDo(t *testing.T) {
 			requireGone(t, rdb, key)
 		}
 
+		err := locker.Do(t.Context(), key, ttl, nil, func(context.Context) error { return redislock.ErrNotObtained })
+		assert.ErrorContains(t, err, "the function has run", "it must not look as if the work had been skipped")
+
 		obtain(t, rdb, nil)
-		err := locker.Do(t.Context(), key, ttl, nil, func(context.Context) error { panic("held by another") })
+		err = locker.Do(t.Context(), key, ttl, nil, func(context.Context) error { panic("held by another") })
 		assert.Equal(t, redislock.ErrNotObtained, err)
 	})
 }
@@ -221,7 +225,7 @@ func TestDo_takesLongerThanTheTTL(t *testing.T) {
 			start := time.Now()
 			err := redislock.New(answering(1)).Do(t.Context(), key, ttl, nil, func(ctx context.Context) error {
 				<-ctx.Done()
-				assert.Equal(t, ttl-ttl/100, time.Since(start))
+				assert.Equal(t, lease.Validity(ttl), time.Since(start))
 				return why(ctx)
 			})
 			assert.ErrorIs(t, err, redislock.ErrLockNotHeld)
@@ -303,6 +307,17 @@ func TestDo_releaseFails(t *testing.T) {
 	})
 }
 
+// The function may release the lock early. That is neither an error nor logged.
+func TestDo_releasedByTheFunction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log := make(logLines, 1)
+		locker := redislock.New(redistest.Simulated(t))
+		release := func(ctx context.Context) error { return redislock.FromContext(ctx).Release(ctx) }
+		assert.NoError(t, locker.Do(t.Context(), key, ttl, &redislock.Options{Logger: logTo(log)}, release))
+		assert.Empty(t, log)
+	})
+}
+
 // A helper may take the lock that its caller holds, and wait for itself. The log then says so.
 func TestDo_waitsForItself(t *testing.T) {
 	const warning = "the holder of a lock waits for the same lock"
@@ -336,6 +351,29 @@ func TestDo_waitsForItself(t *testing.T) {
 		synctest.Wait()
 		assert.NotContains(t, logged.String(), warning)
 	})
+}
+
+// A holder that asks for its own lock is not logged if it gives up soon, or if it does not wait at
+// all and Redis is slow.
+func TestDo_doesNotWaitForItself(t *testing.T) {
+	for delay, opt := range map[time.Duration]*redislock.Options{0: {MaxWait: time.Second}, 5 * time.Second: nil} {
+		synctest.Test(t, func(t *testing.T) {
+			var answer atomic.Int64
+			answer.Store(1)
+			locker := redislock.New(scripter{answer: func(context.Context, string) (any, error) {
+				time.Sleep(delay)
+				return answer.Swap(0), nil
+			}})
+			log := make(logLines, 1)
+			lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{Logger: logTo(log)})
+			require.NoError(t, err)
+
+			_, err = locker.Obtain(lock.Context(t.Context()), key, ttl, opt)
+			require.ErrorIs(t, err, redislock.ErrNotObtained)
+			time.Sleep(10 * time.Second)
+			assert.Empty(t, log)
+		})
+	}
 }
 
 func TestDo_withoutFunction(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/bsm/redislock"
+	"github.com/bsm/redislock/internal/lease"
 	"github.com/bsm/redislock/internal/redistest"
 )
 
@@ -291,7 +292,7 @@ func TestHold_slowObtain(t *testing.T) {
 	})
 }
 
-// A lock ends after HoldAtMost, whoever refreshes it. Its holder is notified up to a hundredth of
+// A lock ends after HoldAtMost, whoever refreshes it. Its holder is notified up to the margin of
 // the last TTL before, and then others can obtain the lock.
 func TestHoldAtMost(t *testing.T) {
 	const ttl = 30 * time.Second
@@ -332,7 +333,7 @@ func TestHoldAtMost(t *testing.T) {
 				assert.Equal(t, redislock.ErrNotObtained, lock.Refresh(t.Context(), ttl, nil))
 			})
 			assert.LessOrEqual(t, time.Since(start), atMost, name)
-			assert.Greater(t, time.Since(start), atMost-ttl/100, name)
+			assert.Greater(t, time.Since(start), atMost-ttl+lease.Validity(ttl), name)
 			assert.EqualValues(t, 1, got.Lost)
 			tally.require(t, map[string]int{"obtain success": 1, "hold overdue": 1})
 

@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/bsm/redislock"
+	"github.com/bsm/redislock/internal/lease"
 	"github.com/bsm/redislock/internal/redistest"
 )
 
@@ -185,7 +186,7 @@ func TestMinReplicas_handover(t *testing.T) {
 	require.NoError(t, lock.Release(t.Context()))
 	first := waiters.next()
 	require.NoError(t, first.err)
-	assert.GreaterOrEqual(t, first.lock.ValidUntil().Sub(released), ttl-ttl/100)
+	assert.GreaterOrEqual(t, first.lock.ValidUntil().Sub(released), lease.Validity(ttl))
 	for _, replica := range replicated.Replicas {
 		requireHeldBy(t, replica.Client(), first.lock)
 	}

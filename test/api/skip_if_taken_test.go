@@ -101,6 +101,35 @@ func TestSkipIfTaken_limit(t *testing.T) {
 	}
 }
 
+// Redis refuses a try, and then hangs. The call still ends at its MaxWait.
+func TestSkipIfTaken_hangsAfterARefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rdb := scripter{answer: func(ctx context.Context, script string) (any, error) {
+			if script == "obtain" {
+				return nil, errLoading
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}}
+		start := time.Now()
+		opt := &redislock.Options{RetryStrategy: redislock.SkipIfTaken(), MaxWait: time.Second}
+		_, err := redislock.Obtain(t.Context(), rdb, key, ttl, opt)
+		assert.ErrorIs(t, err, errLoading)
+		assert.Equal(t, time.Second, time.Since(start))
+	})
+}
+
+// After a failed try, a call does not release the lock that another call holds by the same token.
+func TestSkipIfTaken_customToken(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		rdb := redistest.Simulated(t, withoutRetries)
+		opt := &redislock.Options{RetryStrategy: redislock.SkipIfTaken(), Token: "me", FenceKey: "fence"}
+		first := obtain(t, rdb, opt)
+		refuseFor(time.Second, rdb)
+		assert.Equal(t, first.FenceToken(), obtain(t, rdb, opt).FenceToken(), "the lock was free in between")
+	})
+}
+
 // A call does not take its own lock, whose reply was lost, for that of another caller.
 func TestSkipIfTaken_lostReply(t *testing.T) {
 	t.Parallel()
