@@ -26,7 +26,7 @@ type Claim struct {
 	// callers release it, because a clean-up could take the lock away from one of them.
 	SharedToken bool
 
-	orphan atomic.Pointer[orphan] // nil until a command fails
+	orphan atomic.Pointer[orphan] // nil until it is needed
 }
 
 // Take runs a call that may take the lock.
