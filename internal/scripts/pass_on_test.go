@@ -153,6 +153,9 @@ func TestRequest_Release_letsIn(t *testing.T) {
 				nil, []string{"1 d1!", "0 r1", "1 d2!", "0 r2", "0 d3!"}, "1 me", yes, holders{"0 r1": m, "0 r2": m},
 				nil,
 			},
+			"readers behind a dead waiter do not wait for each other": {
+				nil, []string{"1 d1!", "0 r1", "0 r2"}, "1 me", yes, holders{"0 r1": m, "0 r2": m}, nil,
+			},
 			"all are dead": {nil, []string{"1 d1!", "0 d2!"}, "1 me", yes, nobody, nil},
 			"not past the other kind": {
 				nil, []string{"3 l1", "0 r1", "3 l2"}, "1 me", yes, holders{"3 l1": m}, []string{"r1", "l2"},

@@ -533,6 +533,9 @@ func TestRequest_fence(t *testing.T) {
 		l.requireAnswer(yes, fenced("2 you").ReleaseCall(time.Time{}))
 		l.requireAnswer(answer{number: 12}, byToken("2 us+"))
 		l.requireAnswer(answer{number: 12}, byToken("2 us+"))
+
+		// A refresh keeps the number. With a new one, storage would refuse writes of the earlier calls.
+		l.requireAnswer(yes, request("2 us+").RenewCall(2*m))
 		l.requireAnswer(answer{number: 12}, byToken("3 us-"))
 		l.requireAnswer(yes, request("3 us-").ReleaseCall(time.Now().Add(h)))
 		l.requireAnswer(answer{number: 13}, byToken("3 us-"))
