@@ -235,6 +235,10 @@ func TestClaim_hopeless(t *testing.T) {
 		s.mu.Unlock()
 		assert.Equal(t, 1+others, schedule.Tasks(s))
 		s.settle(t)
+
+		first.Release(t.Context(), short)
+		assert.Equal(t, 1, schedule.Tasks(s), "a later release must go on in the background again")
+		s.settle(t)
 	})
 }
 

@@ -67,11 +67,11 @@ func TestServer_Lane_asksAgain(t *testing.T) {
 					asked++
 					return test.answer()
 				}))
-				s := server.New(redistest.AutoPipeliner(t, client, "AutoPipeline"))
+				pipeliner := redistest.AutoPipeliner(t, client, "AutoPipeline")
 
 				for _, pause := range []time.Duration{0, 0, 2 * time.Second, 2 * time.Minute} {
 					time.Sleep(pause)
-					assert.Nil(t, s.Lane("key").Node)
+					assert.Nil(t, server.New(pipeliner).Lane("key").Node) // as each redislock.Obtain does
 					synctest.Wait()
 				}
 				assert.Equal(t, test.asked, asked)

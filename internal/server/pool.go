@@ -27,7 +27,7 @@ func (s *Server) hasConnected() bool {
 	}
 }
 
-// idleConnections returns how many idle connections one of go-redis' own clients has.
+// idleConnections returns how many idle connections the client has, or 0 if that is not known.
 func (s *Server) idleConnections() uint64 {
 	if !s.hasConnected() {
 		return 0 // the client of a Cluster may not know its nodes, and would ask for them
