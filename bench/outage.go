@@ -26,13 +26,15 @@ type outage struct {
 	start func(t testing.TB, s *setup) (begin, end func())
 }
 
+const killedWithData = "Redis is killed, and has its data again"
+
 // allOutages has all outages, in the order of the table.
 var allOutages = []outage{
 	{"the disk is full: Redis refuses writes", diskFull},
 	{"Redis is out of memory", configured("maxmemory", "1", "0")},
 	{"a new password, of which clients learn later", passwordChanged},
 	{"Redis hangs", hangs},
-	{"Redis is killed, and has its data again", killed("--appendonly", "yes", "--appendfsync", "always")},
+	{killedWithData, killed("--appendonly", "yes", "--appendfsync", "always")},
 	{"Redis is killed, and has lost its data", killed()},
 	{"connections are cut, five times a second", cut},
 	{"every reply takes a second", repliesDelayed},
