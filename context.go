@@ -24,7 +24,7 @@ func (l *Lock) Context(parent context.Context) context.Context {
 // one from [Lock.Context]. Use it to get the [Lock.FenceToken] there.
 //
 // The lock may have ended, because FromContext also finds it in a context that has ended, or that
-// was detached by context.WithoutCancel.
+// was detached by context.WithoutCancel. So FromContext is no way to make a lock reentrant.
 func FromContext(ctx context.Context) *Lock { return findLock(ctx, lockID{}) }
 
 // A lockID identifies a lock in Redis, whichever caller holds it. The zero value matches any lock.

@@ -19,11 +19,11 @@ import (
 // ended, errors.Is also finds the error of ctx. After any other error, Redis may have set the new
 // TTL, may not have set it, or may still set it later.
 //
-// A refresh that shortens the TTL limits the lock for good if one of its commands is not answered,
-// even if a retry succeeds, because that command may still arrive. Each later refresh then extends
-// the lock only by that shorter TTL, although it returns nil and gives the key the TTL that it asks
-// for. [Lock.ValidUntil] tells until when the lock is held. A quorum is not limited as long as a
-// majority of its nodes has answered every command that shortens the TTL.
+// If Redis does not answer an attempt to shorten the TTL, that attempt may still run later, even
+// after a successful retry. So every later refresh extends the lock only by the shorter TTL,
+// although it returns nil and sets its own TTL in Redis. [Lock.ValidUntil] tells when the lock
+// ends. On a quorum, this does not apply if a majority of the nodes has answered every such
+// attempt.
 func (l *Lock) Refresh(ctx context.Context, ttl time.Duration, opt *Options) error {
 	err := l.orNever().refresh(ctx, ttl, opt)
 	stats.refresh.count(err, ctx.Err() == context.Canceled)

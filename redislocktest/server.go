@@ -48,8 +48,13 @@ type Server struct {
 
 // NewServer starts a server that ends with the test, even if locks are held or callers wait then.
 //
-// To use the simulated time of testing/synctest, call NewServer inside of the bubble. In real time,
-// a lock that is still held is lost after the test, so its Logger must not write to t.
+// With testing/synctest, call NewServer inside of the bubble, and first. The server's cleanup lets
+// a simulated day pass, so that locks expire and callers give up. Timers that were not stopped fire
+// then, too. A worker runs for that day if the t.Cleanup that stops it was registered before
+// NewServer.
+//
+// Without synctest, a lock that is still held is lost after the test, so its Logger must not write
+// to t.
 func NewServer(t testing.TB) *Server {
 	t.Helper()
 	windDownAfter(t)
@@ -107,8 +112,8 @@ func (s *Server) Client() *redis.Client {
 	return client
 }
 
-// Lose deletes one lock, as a restart of Redis does to all. key must contain the prefix of the
-// client, if that has one. On a quorum, call Lose for each server.
+// Lose deletes one lock, and keeps its fencing counter. key must contain the prefix of the client,
+// if that has one. On a quorum, call Lose for each server.
 //
 // The next caller or waiter gets the lock. Its holders learn of the loss at their next refresh, or
 // when they release it.

@@ -134,6 +134,47 @@ func TestServer_Lose_withAWaiter(t *testing.T) {
 	})
 }
 
+// Lose keeps the fencing numbers. FlushAll acts like a restart without data, which resets them.
+func TestServer_restart(t *testing.T) {
+	inBothTimes(t, func(t *testing.T, server *redislocktest.Server) {
+		obtain := func() *redislock.Lock {
+			lock, err := redislock.Obtain(t.Context(), server.Client(), "key", time.Hour,
+				&redislock.Options{FenceKey: "fence"})
+			require.NoError(t, err)
+			return lock
+		}
+		obtain()
+		server.Lose("key")
+		before := obtain()
+		assert.EqualValues(t, 2, before.FenceToken())
+
+		require.NoError(t, server.Client().FlushAll(t.Context()).Err())
+		assert.EqualValues(t, 1, obtain().FenceToken())
+		assert.ErrorIs(t, before.Refresh(t.Context(), time.Hour, nil), redislock.ErrNotObtained)
+	})
+}
+
+// A holder whose client is closed acts as if it had crashed. Its lock is neither refreshed nor
+// released, so others wait for the TTL.
+func TestServer_crashedHolder(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		server := redislocktest.NewServer(t)
+		crashing := server.Client()
+		watched := &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)}
+		lock, err := redislock.Obtain(t.Context(), crashing, "key", 15*time.Second, watched)
+		require.NoError(t, err)
+		require.NoError(t, crashing.Close())
+		crashed := time.Now()
+		time.AfterFunc(10*time.Second, func() { _ = lock.Release(context.Background()) })
+
+		waiting := &redislock.Options{RetryStrategy: redislock.FairQueue(), MaxWait: time.Minute}
+		_, err = redislock.Obtain(t.Context(), server.Client(), "key", time.Minute, waiting)
+		require.NoError(t, err)
+		assert.WithinRange(t, time.Now(), crashed.Add(15*time.Second), crashed.Add(16*time.Second))
+	})
+}
+
 // A recordingTest is a test that records what it logs.
 type recordingTest struct {
 	testing.TB
