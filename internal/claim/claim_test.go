@@ -242,6 +242,22 @@ func TestClaim_hopeless(t *testing.T) {
 	})
 }
 
+// The orphans of a client that was closed end at once, because no server needs to be spared.
+func TestClaim_closedClientLeavesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const orphans = 320 // ten rounds of releases
+		first, s := claimOn(always(redis.ErrClosed), false)
+		for range orphans {
+			other := claim.Claim{Server: first.Server}
+			other.CleanUp(release)
+		}
+
+		time.Sleep(10*takes + time.Millisecond)
+		assert.Zero(t, schedule.Tasks(s))
+		s.settle(t)
+	})
+}
+
 // A claim records an unanswered command that takes the lock. A refresh cannot take it.
 func TestClaim_MayComeLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
