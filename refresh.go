@@ -25,8 +25,9 @@ import (
 // ends. On a quorum, this does not apply if a majority of the nodes has answered every such
 // attempt.
 func (l *Lock) Refresh(ctx context.Context, ttl time.Duration, opt *Options) error {
+	began := outsetOf(ctx)
 	err := l.orNever().refresh(ctx, ttl, opt)
-	stats.refresh.count(err, ctx.Err() == context.Canceled)
+	stats.refresh.count(err, began.canceled(ctx))
 
 	// A program that refreshes in a goroutine of its own cancels that, and releases the lock. The
 	// last refresh may come after both, and must not look like a loss.
