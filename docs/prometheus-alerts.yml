@@ -23,7 +23,8 @@ groups:
           summary: '{{ $labels.instance }}: Redis keeps failing'
           description: >-
             Redis is away, hangs or refuses to serve. Calls wait, and elections have no leader. The
-            Logger of the locks has the error.
+            Logger of the locks has the error. This may also fire during a long resharding of a
+            Cluster, while calls wait for a slot that moves.
       - alert: RedislockErrors
         expr: |
           sum by (job, instance) (rate(redislock_count{op=~".*_error"}[5m]))
@@ -49,3 +50,44 @@ groups:
           description: >-
             Locks are held for too long, or too many callers want them. Those who gave up are counted, too.
             Check how long locks are held, and whether the work can be split over more of them.
+      # An hourly or nightly job fails too rarely for RedislockErrors.
+      - alert: RedislockOnlyErrors
+        expr: |
+          sum by (job, instance) (increase(redislock_count{op="obtain_error"}[15m])) > 0
+            unless sum by (job, instance) (increase(redislock_count{op=~"obtain_(success|failed)"}[15m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }}: calls for locks end with errors, and none succeeds'
+          description: >-
+            A job has probably not run, because Redis has failed or a call has wrong arguments. This
+            stays silent if the process obtains another lock or finds one taken, and if the error
+            comes before the first scrape of the process or after its last.
+      # This and the next one need the observer of rlprome.
+      - alert: RedislockStandstill
+        expr: |
+          sum by (job, instance) (redislock_waiting{kind!="election"}) > 0
+            unless sum by (job, instance) (increase(redislock_count{op="obtain_success"}[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }}: callers wait, and none has got a lock for 15 minutes'
+          description: >-
+            A holder may hang while its watchdog keeps the lock. Find it with redislock inspect, and
+            limit the work with HoldAtMost. This stays silent if the process obtains any other lock,
+            or if there are moments in which no caller waits.
+      - alert: RedislockNoLeader
+        expr: |
+          sum by (job) (redislock_waiting{kind="election"}) > 0
+            unless sum by (job) (increase(redislock_count{op="refresh_success"}[5m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }}: candidates wait, and no leader refreshes its lock'
+          description: >-
+            Redis fails, or a process outside of this job has the key of the election. Look at it
+            with redislock inspect. This stays silent if the job refreshes any other lock, or if no
+            candidate is left.

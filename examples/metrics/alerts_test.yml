@@ -100,7 +100,8 @@ tests:
               summary: 'a: Redis keeps failing'
               description: &outage
                 'Redis is away, hangs or refuses to serve. Calls wait, and elections have no leader.
-                The Logger of the locks has the error.'
+                The Logger of the locks has the error. This may also fire during a long resharding
+                of a Cluster, while calls wait for a slot that moves.'
           - exp_labels: {severity: warning, op: outage, job: orders, instance: c}
             exp_annotations:
               summary: 'c: Redis keeps failing'
@@ -111,3 +112,90 @@ tests:
               description: *outage
       - eval_time: 11m
         alertname: RedislockOutage
+
+  # After 20 minutes, a call fails on each instance. Only the nightly job makes no other calls.
+  - interval: 1m
+    input_series:
+      - series: 'redislock_count{op="obtain_error",job="reports",instance="nightly"}'
+        values: '0x19 1x30'
+      - series: 'redislock_count{op="obtain_success",job="reports",instance="nightly"}'
+        values: '7x50'
+      - series: 'redislock_count{op="obtain_error",job="reports",instance="busy"}'
+        values: '0x19 1x30'
+      - series: 'redislock_count{op="obtain_success",job="reports",instance="busy"}'
+        values: '0+1x50'
+      - series: 'redislock_count{op="obtain_error",job="reports",instance="skips"}'
+        values: '0x19 1x30'
+      - series: 'redislock_count{op="obtain_failed",job="reports",instance="skips"}'
+        values: '0+1x50'
+    alert_rule_test:
+      - eval_time: 24m
+        alertname: RedislockOnlyErrors
+      - eval_time: 25m
+        alertname: RedislockOnlyErrors
+        exp_alerts:
+          - exp_labels: {severity: warning, job: reports, instance: nightly}
+            exp_annotations:
+              summary: 'nightly: calls for locks end with errors, and none succeeds'
+              description:
+                'A job has probably not run, because Redis has failed or a call has wrong arguments.
+                This stays silent if the process obtains another lock or finds one taken, and if the
+                error comes before the first scrape of the process or after its last.'
+      - eval_time: 36m
+        alertname: RedislockOnlyErrors
+
+  # Callers wait on each instance. That is in order if their queue moves, or if they are candidates.
+  - interval: 1m
+    input_series:
+      - series: 'redislock_waiting{kind="exclusive",job="orders",instance="stuck"}'
+        values: '10x30'
+      - series: 'redislock_count{op="obtain_success",job="orders",instance="stuck"}'
+        values: '7x30'
+      - series: 'redislock_waiting{kind="exclusive",job="orders",instance="moves"}'
+        values: '10x30'
+      - series: 'redislock_count{op="obtain_success",job="orders",instance="moves"}'
+        values: '0+1x30'
+      - series: 'redislock_waiting{kind="election",job="orders",instance="candidate"}'
+        values: '1x30'
+      - series: 'redislock_waiting{kind="exclusive",job="orders",instance="idle"}'
+        values: '0x30'
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: RedislockStandstill
+      - eval_time: 15m
+        alertname: RedislockStandstill
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, instance: stuck}
+            exp_annotations:
+              summary: 'stuck: callers wait, and none has got a lock for 15 minutes'
+              description:
+                'A holder may hang while its watchdog keeps the lock. Find it with redislock
+                inspect, and limit the work with HoldAtMost. This stays silent if the process
+                obtains any other lock, or if there are moments in which no caller waits.'
+
+  # In the job led, one instance leads while the other waits. The job plain has no election.
+  - interval: 1m
+    input_series:
+      - series: 'redislock_waiting{kind="election",job="leaderless",instance="a"}'
+        values: '1x10'
+      - series: 'redislock_count{op="refresh_success",job="leaderless",instance="a"}'
+        values: '7x10'
+      - series: 'redislock_waiting{kind="election",job="led",instance="a"}'
+        values: '1x10'
+      - series: 'redislock_count{op="refresh_success",job="led",instance="b"}'
+        values: '0+12x10'
+      - series: 'redislock_waiting{kind="exclusive",job="plain",instance="a"}'
+        values: '1x10'
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: RedislockNoLeader
+      - eval_time: 5m
+        alertname: RedislockNoLeader
+        exp_alerts:
+          - exp_labels: {severity: warning, job: leaderless}
+            exp_annotations:
+              summary: 'leaderless: candidates wait, and no leader refreshes its lock'
+              description:
+                'Redis fails, or a process outside of this job has the key of the election. Look at
+                it with redislock inspect. This stays silent if the job refreshes any other lock, or
+                if no candidate is left.'
