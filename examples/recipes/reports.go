@@ -52,7 +52,7 @@ func (r *reports) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	case done: // even if the lock was lost, because a second request would repeat the work
 		fmt.Fprintf(w, "report %s is done\n", id)
 	case request.Context().Err() != nil: // the client has gone away
-	case ctx.Err() != nil:
+	case failed != nil && ctx.Err() != nil: // if the work has not begun, Redis has used up the time
 		http.Error(w, "making this report took too long", http.StatusGatewayTimeout)
 	case errors.Is(err, redislock.ErrLockNotHeld):
 		unavailable(w, "the lock was lost")

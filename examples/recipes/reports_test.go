@@ -5,9 +5,13 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
 
 	"github.com/bsm/redislock"
@@ -107,4 +111,29 @@ func TestReports_withoutTheLock(t *testing.T) {
 
 	server.Down()
 	assert.Equal(t, http.StatusServiceUnavailable, status())
+}
+
+// If Redis hangs until the time is up, the work has not begun, so it has not taken too long.
+func TestReports_redisHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := redistest.Simulated(t)
+		var hangs atomic.Bool
+		hangs.Store(true)
+		client.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
+			if hangs.CompareAndSwap(true, false) {
+				time.Sleep(5 * time.Second)
+				return os.ErrDeadlineExceeded
+			}
+			return next()
+		}))
+		handler := &reports{
+			locker:  redislock.New(client),
+			create:  func(context.Context, string) error { return errors.New("worked without the lock") },
+			timeout: 2 * time.Second,
+		}
+
+		response := httptest.NewRecorder()
+		handler.ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/reports/7", nil))
+		assert.Equal(t, http.StatusServiceUnavailable, response.Code, response.Body)
+	})
 }
