@@ -25,7 +25,7 @@ import (
 // ends. On a quorum, this does not apply if a majority of the nodes has answered every such
 // attempt.
 func (l *Lock) Refresh(ctx context.Context, ttl time.Duration, opt *Options) error {
-	began := outsetOf(ctx)
+	began := startOf(ctx)
 	err := l.orNever().refresh(ctx, ttl, opt)
 	stats.refresh.count(err, began.canceled(ctx))
 

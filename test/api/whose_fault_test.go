@@ -22,7 +22,7 @@ import (
 	"github.com/bsm/redislock/internal/redistest"
 )
 
-// A setting is what surrounds a call.
+// A setting is the kind of servers, of Redis client and of context that a call has.
 type setting struct {
 	nodes           int
 	cancels         bool // the caller cancels its context, as net/http does, and has no deadline
@@ -112,7 +112,7 @@ type countedCall struct {
 	run       func(ctx context.Context, s *scene) error
 }
 
-// count makes a call, and returns how it was counted. It asserts that observers are told the same.
+// count makes a call, and returns how it was counted. It asserts that observers get the same result.
 func (s *scene) count(ctx context.Context, call countedCall) (counted redislock.Status, err error) {
 	s.tally.ends = nil
 	grown := statsDuring(func() { err = call.run(ctx, s) })
@@ -219,8 +219,8 @@ func TestFault_lockIsTaken(t *testing.T) {
 	}
 }
 
-// A caller that cancels within a second has not given Redis the time to reply. A deadline is that
-// time.
+// During an outage, a call that is canceled within a second counts as canceled. One whose deadline
+// passes as soon is an error.
 func TestFault_callerGivesUpSoon(t *testing.T) {
 	inEachSetting(t, "Obtain", func(t *testing.T, s *scene) {
 		s.down.Store(true)
@@ -286,6 +286,50 @@ func TestFault_locksThatAreLeftToTheBackground(t *testing.T) {
 			})
 		})
 	}
+}
+
+// After the first failure, TickWatchdog.Release cancels its other releases itself, and the context
+// of a lock ends with that lock. The caller has canceled neither.
+func TestFault_watchdogCancelsItsOwnReleases(t *testing.T) {
+	for _, ofLostLock := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			rdb := redistest.Simulated(t)
+			ctx := t.Context()
+			if ofLostLock {
+				ctx = obtain(t, rdb, nil).Context(ctx)
+				time.Sleep(ttl)
+			}
+			watchdog := redislock.NewTickWatchdog(0)
+			for i := range 10 {
+				_, err := redislock.Obtain(t.Context(), rdb, fmt.Sprint(i), ttl, &redislock.Options{Watchdog: watchdog})
+				require.NoError(t, err)
+			}
+
+			var down atomic.Bool
+			down.Store(true)
+			defer down.Store(false)
+			rdb.AddHook(redistest.FailWhile(&down, io.EOF))
+			got := statsDuring(func() { assert.Error(t, watchdog.Release(ctx)) })
+			assert.Equal(t, redislock.Status{Error: 10}, got.Release)
+		})
+	}
+}
+
+// If Redis refuses a try and leaves the last one without a reply, the error names the refusal.
+func TestFault_refusalBeforeTheSilence(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var tried atomic.Bool
+		rdb := scripter{answer: func(ctx context.Context, _ string) (any, error) {
+			if !tried.Swap(true) {
+				return nil, redistest.Refusal("OOM command not allowed")
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}}
+		_, err := redislock.Obtain(t.Context(), rdb, key, ttl, &redislock.Options{Token: "me", MaxWait: ttl})
+		assert.ErrorContains(t, err, "OOM")
+	})
 }
 
 // A deadline has passed as soon as the clock says so, even if its context has not ended yet.
