@@ -40,11 +40,12 @@ func (r *reports) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	// Without a MaxWait, a second request is refused at once, instead of making the report again.
 	opt := &redislock.Options{Watchdog: r.watchdog}
 	id := request.PathValue("id")
-	var done bool
+	var done, tooLong bool
 	var failed error
 	err := r.locker.Do(ctx, r.prefix+id, reportTTL, opt, func(ctx context.Context) error {
 		failed = r.create(ctx, id) // this ctx also ends if the lock is lost
 		done = failed == nil
+		tooLong = ctx.Err() == context.DeadlineExceeded // not if Redis uses up the time
 		return failed
 	})
 
@@ -52,7 +53,7 @@ func (r *reports) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	case done: // even if the lock was lost, because a second request would repeat the work
 		fmt.Fprintf(w, "report %s is done\n", id)
 	case request.Context().Err() != nil: // the client has gone away
-	case failed != nil && ctx.Err() != nil: // if the work has not begun, Redis has used up the time
+	case tooLong:
 		http.Error(w, "making this report took too long", http.StatusGatewayTimeout)
 	case errors.Is(err, redislock.ErrLockNotHeld):
 		unavailable(w, "the lock was lost")

@@ -113,27 +113,35 @@ func TestReports_withoutTheLock(t *testing.T) {
 	assert.Equal(t, http.StatusServiceUnavailable, status())
 }
 
-// If Redis hangs until the time is up, the work has not begun, so it has not taken too long.
+// If Redis hangs until the time is up, the work has not taken too long. Either it has not begun, or
+// the loss of the lock has ended it in time.
 func TestReports_redisHangs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		client := redistest.Simulated(t)
-		var hangs atomic.Bool
-		hangs.Store(true)
-		client.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
-			if hangs.CompareAndSwap(true, false) {
-				time.Sleep(5 * time.Second)
-				return os.ErrDeadlineExceeded
+	for _, fromTheStart := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			var hangs atomic.Bool
+			hangs.Store(fromTheStart)
+			client := redistest.Simulated(t)
+			client.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
+				if hangs.Load() {
+					time.Sleep(5 * time.Second)
+					return os.ErrDeadlineExceeded
+				}
+				return next()
+			}))
+			handler := &reports{
+				locker: redislock.New(client),
+				create: func(ctx context.Context, _ string) error {
+					hangs.Store(true)
+					<-ctx.Done()
+					return ctx.Err()
+				},
+				timeout: reportTTL + time.Second,
 			}
-			return next()
-		}))
-		handler := &reports{
-			locker:  redislock.New(client),
-			create:  func(context.Context, string) error { return errors.New("worked without the lock") },
-			timeout: 2 * time.Second,
-		}
 
-		response := httptest.NewRecorder()
-		handler.ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/reports/7", nil))
-		assert.Equal(t, http.StatusServiceUnavailable, response.Code, response.Body)
-	})
+			response := httptest.NewRecorder()
+			handler.ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/reports/7", nil))
+			assert.Equal(t, http.StatusServiceUnavailable, response.Code, response.Body)
+			hangs.Store(false)
+		})
+	}
 }
