@@ -62,32 +62,34 @@ groups:
           summary: '{{ $labels.instance }}: calls for locks end with errors, and none succeeds'
           description: >-
             A job has probably not run, because Redis has failed or a call has wrong arguments. This
-            stays silent if the process obtains another lock or finds one taken, and if the error
-            comes before the first scrape of the process or after its last.
+            stays silent if the process keeps obtaining other locks or finding them taken, and if the
+            error comes before the first scrape of the process or after its last.
       # This and the next one need the observer of rlprome.
       - alert: RedislockStandstill
         expr: |
-          sum by (job, instance) (redislock_waiting{kind!="election"}) > 0
-            unless sum by (job, instance) (increase(redislock_count{op="obtain_success"}[5m])) > 0
+          sum by (job) (redislock_waiting{kind!="election"}) > 0
+            unless sum by (job) (increase(redislock_count{op="obtain_success"}[5m])) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }}: callers wait, and none has got a lock for 15 minutes'
+          summary: '{{ $labels.job }}: callers wait, and none has got a lock for 15 minutes'
           description: >-
             A holder may hang while its watchdog keeps the lock. Find it with redislock inspect, and
-            limit the work with HoldAtMost. This stays silent if the process obtains any other lock,
-            or if there are moments in which no caller waits.
+            limit the work with HoldAtMost. A standby that waits for good should use an Election. This
+            stays silent if the job obtains any other lock, or if at times no caller waits.
+      # A leader refreshes its lock or, if its terms are short, ends one from time to time.
       - alert: RedislockNoLeader
         expr: |
           sum by (job) (redislock_waiting{kind="election"}) > 0
             unless sum by (job) (increase(redislock_count{op="refresh_success"}[5m])) > 0
+            unless sum by (job) (increase(redislock_hold_seconds_count{kind="election"}[5m])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: candidates wait, and no leader refreshes its lock'
+          summary: '{{ $labels.job }}: candidates wait, and none leads'
           description: >-
             Redis fails, or a process outside of this job has the key of the election. Look at it
-            with redislock inspect. This stays silent if the job refreshes any other lock, or if no
-            candidate is left.
+            with redislock inspect. This stays silent if the job refreshes any other lock, if the
+            leader hangs while its watchdog keeps the lock, or if no candidate is left.

@@ -139,25 +139,25 @@ tests:
               summary: 'nightly: calls for locks end with errors, and none succeeds'
               description:
                 'A job has probably not run, because Redis has failed or a call has wrong arguments.
-                This stays silent if the process obtains another lock or finds one taken, and if the
-                error comes before the first scrape of the process or after its last.'
+                This stays silent if the process keeps obtaining other locks or finding them taken,
+                and if the error comes before the first scrape of the process or after its last.'
       - eval_time: 36m
         alertname: RedislockOnlyErrors
 
-  # Callers wait on each instance. That is in order if their queue moves, or if they are candidates.
+  # Callers wait in each job. That is in order if their queue moves, or if they are candidates.
   - interval: 1m
     input_series:
-      - series: 'redislock_waiting{kind="exclusive",job="orders",instance="stuck"}'
+      - series: 'redislock_waiting{kind="exclusive",job="stuck",instance="a"}'
         values: '10x30'
-      - series: 'redislock_count{op="obtain_success",job="orders",instance="stuck"}'
+      - series: 'redislock_count{op="obtain_success",job="stuck",instance="a"}'
         values: '7x30'
-      - series: 'redislock_waiting{kind="exclusive",job="orders",instance="moves"}'
+      - series: 'redislock_waiting{kind="exclusive",job="moves",instance="a"}'
         values: '10x30'
-      - series: 'redislock_count{op="obtain_success",job="orders",instance="moves"}'
+      - series: 'redislock_count{op="obtain_success",job="moves",instance="b"}'
         values: '0+1x30'
-      - series: 'redislock_waiting{kind="election",job="orders",instance="candidate"}'
+      - series: 'redislock_waiting{kind="election",job="candidates",instance="a"}'
         values: '1x30'
-      - series: 'redislock_waiting{kind="exclusive",job="orders",instance="idle"}'
+      - series: 'redislock_waiting{kind="exclusive",job="idle",instance="a"}'
         values: '0x30'
     alert_rule_test:
       - eval_time: 14m
@@ -165,15 +165,17 @@ tests:
       - eval_time: 15m
         alertname: RedislockStandstill
         exp_alerts:
-          - exp_labels: {severity: warning, job: orders, instance: stuck}
+          - exp_labels: {severity: warning, job: stuck}
             exp_annotations:
               summary: 'stuck: callers wait, and none has got a lock for 15 minutes'
               description:
                 'A holder may hang while its watchdog keeps the lock. Find it with redislock
-                inspect, and limit the work with HoldAtMost. This stays silent if the process
-                obtains any other lock, or if there are moments in which no caller waits.'
+                inspect, and limit the work with HoldAtMost. A standby that waits for good should
+                use an Election. This stays silent if the job obtains any other lock, or if at times
+                no caller waits.'
 
-  # In the job led, one instance leads while the other waits. The job plain has no election.
+  # In the job led, one instance leads while the other waits. In brief, each term ends before its
+  # first refresh. The job plain has no election.
   - interval: 1m
     input_series:
       - series: 'redislock_waiting{kind="election",job="leaderless",instance="a"}'
@@ -183,6 +185,10 @@ tests:
       - series: 'redislock_waiting{kind="election",job="led",instance="a"}'
         values: '1x10'
       - series: 'redislock_count{op="refresh_success",job="led",instance="b"}'
+        values: '0+12x10'
+      - series: 'redislock_waiting{kind="election",job="brief",instance="a"}'
+        values: '1x10'
+      - series: 'redislock_hold_seconds_count{kind="election",result="success",job="brief",instance="b"}'
         values: '0+12x10'
       - series: 'redislock_waiting{kind="exclusive",job="plain",instance="a"}'
         values: '1x10'
@@ -194,8 +200,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: leaderless}
             exp_annotations:
-              summary: 'leaderless: candidates wait, and no leader refreshes its lock'
+              summary: 'leaderless: candidates wait, and none leads'
               description:
                 'Redis fails, or a process outside of this job has the key of the election. Look at
-                it with redislock inspect. This stays silent if the job refreshes any other lock, or
-                if no candidate is left.'
+                it with redislock inspect. This stays silent if the job refreshes any other lock, if
+                the leader hangs while its watchdog keeps the lock, or if no candidate is left.'
