@@ -102,7 +102,11 @@ func (l *Lock) sendRefresh(ctx context.Context, ttl time.Duration, shortens bool
 	// for that.
 	l.hastenWatchdog()
 	r := l.claim.Refresh(ctx, callFor(refresh.TTL))
-	return r.Reply, l.finishRefresh(refresh, r)
+	err := l.finishRefresh(refresh, r)
+
+	// If a refresh of the watchdog has failed meanwhile, its next try may be due after the lease.
+	l.hastenWatchdog()
+	return r.Reply, err
 }
 
 // hastenWatchdog makes a TickWatchdog refresh the lock within a third of the time that is left.
