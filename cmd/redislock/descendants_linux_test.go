@@ -146,8 +146,8 @@ func TestAtMostEndsATool(t *testing.T) {
 	assert.False(t, tool.runs())
 }
 
-// Among thousands of processes, a list takes long. The command and its group are killed in time
-// all the same.
+// Among thousands of processes, a list takes long. The command and its group are killed in time all
+// the same.
 func TestSlowListsDoNotDelaySIGKILL(t *testing.T) {
 	t.Parallel()
 	redistest.TakesLong(t)
@@ -282,7 +282,7 @@ func TestHangUpAfterCtrlCSparesADaemon(t *testing.T) {
 	helper := newTool(t)
 	shell := []string{"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh"}
 	p := startAtTerminalVia(t, urlOf(redistest.Start(t)), shell, "run", key, "--", "sh", "-c",
-		daemon.in(`echo $PPID; setsid TOOL & `)+helper.in(`TOOL & wait`))
+		daemon.in(`trap 'exit 0' INT; echo $PPID; setsid TOOL & `)+helper.in(`TOOL & wait`))
 	program, err := strconv.Atoi(p.line())
 	require.NoError(t, err)
 	require.Equal(t, "readyready", p.line()+p.line())
@@ -291,36 +291,69 @@ func TestHangUpAfterCtrlCSparesADaemon(t *testing.T) {
 	require.Contains(t, p.line(), "keeping the lock")
 	require.NoError(t, syscall.Kill(program, syscall.SIGHUP))
 	require.NoError(t, helper.gate.Close())
-	require.Equal(t, "exit 130", p.line())
+	require.Equal(t, "exit 0", p.line())
 	daemon.requireAnswer(p.process)
 }
 
-// Ctrl-C does not reach a daemon, and the lock is not kept for one. If the command goes on and
-// succeeds, the lock is not kept for a helper at the terminal either.
+// Ctrl-C does not reach a daemon, and the lock is not kept for one if the command succeeds.
 func TestCtrlCSparesADaemon(t *testing.T) {
 	t.Parallel()
-	const daemon = `setsid env --default-signal=INT TOOL &`
+	tool := newTool(t)
+	shell := []string{"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh"}
+	p := startAtTerminalVia(t, urlOf(redistest.Start(t)), shell, "run", key, "--", "sh", "-c",
+		tool.in(`echo $$; trap : INT; setsid env --default-signal=INT TOOL & wait; exit 0`))
+	command, err := strconv.Atoi(p.line())
+	require.NoError(t, err)
+	tool.awaitReady(p.process)
+	awaitState(t, "S", command)
+
+	p.press('C')
+	require.Equal(t, "exit 0", p.line())
+	tool.requireAnswer(p.process)
+}
+
+// The lock is kept for work that Ctrl-C has not reached: at the terminal even if a trap exits with
+// 0, and in a session of its own, as under su -c, if the command has failed.
+func TestCtrlCKeepsTheLockInDoubt(t *testing.T) {
+	t.Parallel()
 	for name, test := range map[string]struct{ script, exit string }{
-		"it ends the command":         {daemon + ` wait`, "exit 130"},
-		"the command goes on":         {`trap : INT; ` + daemon + ` wait; exit 0`, "exit 0"},
-		"it goes on, with its helper": {`trap : INT; TOOL & wait; exit 0`, "exit 0"},
+		"the usual trap":  {`trap 'exit 0' INT; TOOL & wait`, "exit 0"},
+		"its own session": {`setsid env --default-signal=INT TOOL & wait`, "exit 130"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			server := redistest.Start(t)
 			tool := newTool(t)
 			shell := []string{"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh"}
-			p := startAtTerminalVia(t, urlOf(redistest.Start(t)), shell,
-				"run", key, "--", "sh", "-c", "echo $$; "+tool.in(test.script))
-			command, err := strconv.Atoi(p.line())
-			require.NoError(t, err)
+			p := startAtTerminalVia(t, urlOf(server), shell, "run", key, "--", "sh", "-c", tool.in(test.script))
 			tool.awaitReady(p.process)
-			awaitState(t, "S", command)
 
 			p.press('C')
-			require.Equal(t, test.exit, p.line())
+			require.Contains(t, p.line(), "keeping the lock")
 			tool.requireAnswer(p.process)
+			assert.EqualValues(t, 1, server.Client().Exists(t.Context(), key).Val())
+
+			require.NoError(t, tool.gate.Close())
+			require.Equal(t, test.exit, p.line())
+			assert.Zero(t, server.Client().Exists(t.Context(), key).Val())
 		})
 	}
+}
+
+// Work for which the lock is kept after Ctrl-C ends with the lock.
+func TestAtMostEndsAToolAfterCtrlC(t *testing.T) {
+	t.Parallel()
+	redistest.TakesLong(t)
+	tool := newTool(t)
+	shell := []string{"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh"}
+	p := startAtTerminalVia(t, urlOf(redistest.Start(t)), shell,
+		"run", "-at-most", "9s", key, "--", "sh", "-c", tool.in(`setsid TOOL & wait`))
+	tool.awaitReady(p.process)
+
+	p.press('C')
+	require.Contains(t, p.line(), "keeping the lock")
+	require.Equal(t, "asked", p.line())
+	require.Eventually(t, func() bool { return !tool.runs() }, patience, 10*time.Millisecond)
 }
 
 func TestCtrlZStopsATool(t *testing.T) {

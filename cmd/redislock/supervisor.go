@@ -52,7 +52,7 @@ func (r *runner) watchOver(c *child, lock *redislock.Lock, g *guard) (reason str
 		// Decide about the lock before passing on the signal. This process may have been stopped
 		// while the lock was lost, and then SIGCONT must not let the child continue.
 		endedByItself := c.ended && !c.canceled && s.reason == ""
-		if !endedByItself || c.keyed != nil {
+		if !endedByItself || c.keyed {
 			look = time.After(time.Until(s.guardLock()))
 		}
 		if sig, ok := received.(syscall.Signal); ok && !s.killed {
@@ -120,7 +120,7 @@ func (s *supervisor) waitsForOthers() bool {
 		lockEnds:  s.reason != "",
 		hopeless:  s.killed && !inReach && !mayAppear,
 	}
-	if s.child.keyed != nil && !state.canceled && !state.lockEnds {
+	if s.child.keyed && !state.canceled && !state.lockEnds {
 		others = slices.DeleteFunc(others, s.child.outlivesKey)
 		state.canceled = len(others) > 0 || unlisted
 	}
