@@ -73,7 +73,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: callers wait, and none has got a lock for 15 minutes'
+          summary: '{{ $labels.job }}: callers wait, and none gets a lock'
           description: >-
             A holder may hang while its watchdog keeps the lock. Find it with redislock inspect, and
             limit the work with HoldAtMost. A standby that waits for good should use an Election. This

@@ -167,7 +167,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: stuck}
             exp_annotations:
-              summary: 'stuck: callers wait, and none has got a lock for 15 minutes'
+              summary: 'stuck: callers wait, and none gets a lock'
               description:
                 'A holder may hang while its watchdog keeps the lock. Find it with redislock
                 inspect, and limit the work with HoldAtMost. A standby that waits for good should

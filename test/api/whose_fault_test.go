@@ -112,7 +112,8 @@ type countedCall struct {
 	run       func(ctx context.Context, s *scene) error
 }
 
-// count makes a call, and returns how it was counted. It asserts that observers get the same result.
+// count makes a call, and returns how it was counted. It asserts that observers get the same
+// result.
 func (s *scene) count(ctx context.Context, call countedCall) (counted redislock.Status, err error) {
 	s.tally.ends = nil
 	grown := statsDuring(func() { err = call.run(ctx, s) })
@@ -150,12 +151,16 @@ var (
 		"Do": {"obtain", func(ctx context.Context, s *scene) error {
 			return s.locker.Do(ctx, "another", ttl, nil, func(context.Context) error { return nil })
 		}},
-		"Refresh": {"refresh", func(ctx context.Context, s *scene) error { return s.held.Refresh(ctx, time.Hour, nil) }},
+		"Refresh": {"refresh", func(ctx context.Context, s *scene) error {
+			return s.held.Refresh(ctx, time.Hour, nil)
+		}},
 		"Release": {"release", func(ctx context.Context, s *scene) error { return s.held.Release(ctx) }},
 		"ReleaseByToken": {"release", func(ctx context.Context, s *scene) error {
 			return s.locker.ReleaseByToken(ctx, key, s.held.Token())
 		}},
-		"TickWatchdog.Release": {"release", func(ctx context.Context, s *scene) error { return s.watchdog.Release(ctx) }},
+		"TickWatchdog.Release": {"release", func(ctx context.Context, s *scene) error {
+			return s.watchdog.Release(ctx)
+		}},
 	}
 )
 
@@ -209,7 +214,8 @@ func TestFault_redisFailsDuringTheWait(t *testing.T) {
 func TestFault_lockIsTaken(t *testing.T) {
 	for name, call := range waitingCalls {
 		inEachSetting(t, name, func(t *testing.T, s *scene) {
-			endsOnTime := s.nodes > 1 || s.honorsDeadlines && !s.cancels // otherwise go-redis goes on reading
+			// Redis hangs for the last try, unless go-redis would then go on reading.
+			endsOnTime := s.nodes > 1 || s.honorsDeadlines && !s.cancels
 			time.AfterFunc(900*time.Millisecond, func() { s.hangs.Store(endsOnTime) })
 
 			counted, err := s.count(s.givesUpAfter(1300*time.Millisecond), call)
@@ -219,8 +225,8 @@ func TestFault_lockIsTaken(t *testing.T) {
 	}
 }
 
-// During an outage, a call that is canceled within a second counts as canceled. One whose deadline
-// passes as soon is an error.
+// During an outage, a call that is canceled within a second counts as canceled. If a deadline ends
+// it instead, it is an error.
 func TestFault_callerGivesUpSoon(t *testing.T) {
 	inEachSetting(t, "Obtain", func(t *testing.T, s *scene) {
 		s.down.Store(true)
@@ -257,9 +263,11 @@ func TestFault_locksThatAreLeftToTheBackground(t *testing.T) {
 		failure error
 		want    redislock.Status
 	}{
-		"deadline had passed":        {want: redislock.Status{Success: 1000, Cancel: 1}},
-		"deadline passes":            {timeout: time.Second, want: redislock.Status{Success: 1000, Cancel: 1}},
-		"hangs":                      {timeout: ttl, failure: os.ErrDeadlineExceeded, want: redislock.Status{Error: 1001}},
+		"deadline had passed": {want: redislock.Status{Success: 1000, Cancel: 1}},
+		"deadline passes":     {timeout: time.Second, want: redislock.Status{Success: 1000, Cancel: 1}},
+		"hangs": {
+			timeout: ttl, failure: os.ErrDeadlineExceeded, want: redislock.Status{Error: 1001},
+		},
 		"hangs, deadline had passed": {failure: os.ErrDeadlineExceeded, want: redislock.Status{Cancel: 1001}},
 	} {
 		t.Run(name, func(t *testing.T) {
