@@ -253,9 +253,11 @@ func TestRequest_left(t *testing.T) {
 		l.requireAnswer(waitsFor(want), request("2 me").newEntry(0, ""))
 	}
 
-	require.NoError(t, l.rdb.FlushAll(t.Context()).Err())
-	require.NoError(t, l.rdb.Set(t.Context(), "key", "somebody else", 0).Err())
-	assert.Negative(t, l.run(request("1 me").newEntry(0, "")).left)
+	for _, ofAnotherProgram := range []string{"somebody else", ""} {
+		require.NoError(t, l.rdb.FlushAll(t.Context()).Err())
+		require.NoError(t, l.rdb.Set(t.Context(), "key", ofAnotherProgram, 0).Err())
+		assert.Negative(t, l.run(request("1 me").newEntry(0, "")).left)
+	}
 }
 
 // A waiter learns how many others are ahead of it.

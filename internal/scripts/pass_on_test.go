@@ -82,6 +82,20 @@ func TestRequest_Release_minHold(t *testing.T) {
 	})
 }
 
+// One of several holders releases its lock before its minimum hold has passed. Its place stays
+// taken, but a waiter gets that of a holder whose TTL has passed.
+func TestRequest_Release_minHoldHandsOver(t *testing.T) {
+	onBoth(t, func(t *testing.T, l *lockTest) {
+		l.grain = m // the minimum hold counts by the clock of the process
+		l.setHolders(holders{"2 me": h, "2 you": -m})
+		l.enqueue("2 first", "2 second")
+
+		l.requireAnswer(yes, request("2 me").ReleaseCall(time.Now().Add(5*m)))
+		l.requireHolders(holders{"2 me" + Released: 5 * m, "2 first": m})
+		l.requireWaiting("second")
+	})
+}
+
 // An attempt to enqueue arrives during the minimum hold of a lock that another attempt has taken.
 // The next release, which runs in the background, removes its entry.
 func TestRequest_Release_lateEntry(t *testing.T) {
@@ -191,6 +205,28 @@ func TestRequest_Release_letsIn(t *testing.T) {
 			}
 		})
 	})
+}
+
+// One release hands the lock to thousands of readers, although Lua can pass only 8,000 arguments to
+// a command.
+func TestRequest_Release_thousandsOfReaders(t *testing.T) {
+	t.Parallel()
+	const readers = 8200
+	l := onReal(t, redistest.Start(t).Client())
+	l.setHolders(holders{"1 me": h})
+	entry := fmt.Sprint("0 60000 ", l.now()+h.Microseconds(), " 7 ")
+	var queue []redis.Z
+	entries := make(map[string]string)
+	for i := range readers {
+		queue = append(queue, redis.Z{Score: float64(i), Member: fmt.Sprint(i)})
+		entries[fmt.Sprint(i)] = entry
+	}
+	require.NoError(t, l.rdb.ZAdd(t.Context(), keysOf("key")[2], queue...).Err())
+	require.NoError(t, l.rdb.HSet(t.Context(), keysOf("key")[3], entries).Err())
+
+	l.requireAnswer(yes, request("1 me").ReleaseCall(time.Time{}))
+	assert.EqualValues(t, readers, l.rdb.ZCard(t.Context(), keysOf("key")[1]).Val())
+	l.requireWaiting()
 }
 
 // A waiter whose entry is missing, or cannot be read, does not hold up those behind it.

@@ -443,6 +443,48 @@ func TestRequest_stale(t *testing.T) {
 	})
 }
 
+// A former holder is still in the list of several, but an exclusive holder has the lock. No script
+// takes the former holder for a current one.
+func TestRequest_staleBesideAnExclusiveHolder(t *testing.T) {
+	onBoth(t, func(t *testing.T, l *lockTest) {
+		l.setBeside(holders{"2 me": 5 * m, "2 her": 5 * m})
+		l.setHolders(holders{"1 you": h})
+		byToken := request("2 me+")
+		byToken.TokenLength = int32(len("me"))
+		byToken.SharedToken = true
+
+		l.requireAnswer(no, byToken.TakeCall())
+		l.requireAnswer(no, request("2 me").TTLCall())
+		assert.Len(t, l.server.Run(t.Context(), InspectCall("key", false)).List[0], 1)
+
+		l.requireAnswer(waitsFor(h), request("1 waiter").newEntry(0, ""))
+		l.requireAnswer(yes, request("1 you").ReleaseCall(time.Time{}))
+		l.requireHolders(holders{"1 waiter": m})
+	})
+}
+
+// One of several holders has no time left once its TTL has passed, although the others keep the
+// keys.
+func TestRequest_TTL(t *testing.T) {
+	t.Parallel()
+	l := onEmbedded(t)
+	l.setHolders(holders{"2 me": -m, "2 you": h})
+	l.requireAnswer(no, request("2 me").TTLCall())
+	l.requireAnswer(answer{number: h.Milliseconds()}, request("2 you").TTLCall())
+}
+
+// A call for an exclusive lock may name no other key. It works all the same if readers have the
+// lock.
+func TestRequest_exclusiveBesideReaders(t *testing.T) {
+	onBoth(t, func(t *testing.T, l *lockTest) {
+		l.setHolders(holders{"0 you": h})
+		l.requireAnswer(no, request("1 me").ConfirmCall())
+
+		r := l.server.Run(t.Context(), InspectCall("key", true))
+		assert.Equal(t, server.Result{List: []any{[]any{}, []any{}}}, r)
+	})
+}
+
 // One key cannot have readers and a semaphore. A caller of the other kind gets an error, and
 // nothing changes.
 func TestRequest_otherKind(t *testing.T) {
@@ -534,7 +576,8 @@ func TestRequest_fence(t *testing.T) {
 		l.requireAnswer(answer{number: 12}, byToken("2 us+"))
 		l.requireAnswer(answer{number: 12}, byToken("2 us+"))
 
-		// A refresh keeps the number. With a new one, storage would refuse writes of the earlier calls.
+		// A refresh keeps the number. With a new one, storage would refuse writes of the earlier
+		// calls.
 		l.requireAnswer(yes, request("2 us+").RenewCall(2*m))
 		l.requireAnswer(answer{number: 12}, byToken("3 us-"))
 		l.requireAnswer(yes, request("3 us-").ReleaseCall(time.Now().Add(h)))
@@ -549,6 +592,39 @@ func TestRequest_fence(t *testing.T) {
 
 		l.requireAnswer(answer{number: 13}, byToken("3 us-"))
 		assert.Less(t, l.rdb.ZCard(t.Context(), keysOf("key")[1]).Val(), int64(10))
+	})
+}
+
+// An exclusive waiter whose lock replicas have to confirm gets its fencing token with that call.
+func TestRequest_fence_confirmed(t *testing.T) {
+	onBoth(t, func(t *testing.T, l *lockTest) {
+		require.NoError(t, l.rdb.Set(t.Context(), "{key}counter", 7, 0).Err())
+		l.setHolders(holders{"1 me": m})
+		r := request("1 me")
+		r.Fence = "{key}counter"
+		l.requireAnswer(answer{number: 8}, r.ConfirmCall())
+	})
+}
+
+// A custom token keeps its fencing token even if one of its calls has no counter. The number of any
+// other holder is not stored.
+func TestRequest_fence_callWithoutACounter(t *testing.T) {
+	onBoth(t, func(t *testing.T, l *lockTest) {
+		require.NoError(t, l.rdb.Set(t.Context(), "{key}counter", 7, 0).Err())
+		take := func(who, fence string, sharedToken bool) server.Call {
+			r := request(who)
+			r.Fence = fence
+			r.TokenLength = int32(len("us"))
+			r.SharedToken = sharedToken
+			return r.TakeCall()
+		}
+
+		l.requireAnswer(answer{number: 8}, take("2 me", "{key}counter", false))
+		l.requireHolders(holders{"2 me": m})
+
+		l.requireAnswer(answer{number: 9}, take("2 us+", "{key}counter", true))
+		l.requireAnswer(yes, take("2 us-", "", true))
+		l.requireAnswer(answer{number: 9}, take("2 us+", "{key}counter", true))
 	})
 }
 
