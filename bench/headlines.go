@@ -36,14 +36,14 @@ var headlineRows = []headline{
 		},
 	},
 	{
-		head:    "stuck locks, out of 4, after Redis was killed and came back (`MaxWait`)",
+		head:    "locks of 4 that stay taken without a holder after Redis crashed (`MaxWait`)",
 		figures: column{job: killedWithData, figure: "stuck"},
 		of:      [...]string{"redislock, backoff", "bsm/redislock", "redsync", "rueidislock, one key"},
 	},
 }
 
 // headlines returns the table of the README. Its figures are those of the other tables, without
-// their spreads.
+// their spreads. The median waits in the sentence below it have to be copied by hand.
 func headlines(found findings) string {
 	var heads []string
 	for _, row := range headlineRows {

@@ -53,6 +53,9 @@ type Server struct {
 // then, too. A worker runs for that day if the t.Cleanup that stops it was registered before
 // NewServer.
 //
+// Commands take no simulated time. So a job whose HoldAtLeast equals its interval works in such a
+// test, but misses every other run on a real Redis.
+//
 // Without synctest, a lock that is still held is lost after the test, so its Logger must not write
 // to t.
 func NewServer(t testing.TB) *Server {
