@@ -36,7 +36,7 @@ var headlineRows = []headline{
 		},
 	},
 	{
-		head:    "locks of 4 that stay taken without a holder after Redis crashed (`MaxWait`)",
+		head:    "locks, out of 4, blocked until their TTL after Redis crashed (`MaxWait`)",
 		figures: column{job: killedWithData, figure: "stuck"},
 		of:      [...]string{"redislock, backoff", "bsm/redislock", "redsync", "rueidislock, one key"},
 	},

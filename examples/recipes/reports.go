@@ -13,7 +13,7 @@ import (
 
 // reportTTL is how long a report stays locked if this process dies. While the process lives, the
 // watchdog refreshes the lock, so it may take longer to make a report.
-const reportTTL = 10 * time.Second
+const reportTTL = 15 * time.Second
 
 // reports serves POST /reports/{id}. Only one request at a time makes a given report, whichever
 // process receives it.
