@@ -73,8 +73,12 @@ func newScene(t *testing.T, setting setting) *scene {
 		node := redistest.Another(t, redistest.Simulated(t), func(o *redis.Options) {
 			dial := o.Dialer
 			o.ContextTimeoutEnabled = s.honorsDeadlines
-			o.MinRetryBackoff = -1 // a subscription would sleep with a mutex, and stop simulated time
-			o.MaxRetryBackoff = -1
+
+			// A subscription would wait for its retry with a mutex, and stop simulated time.
+			// Retries without a wait are no way out, because timers of no length crash Go's race
+			// detector in a bubble.
+			o.MaxRetries = -1
+
 			o.Dialer = func(ctx context.Context, network, addr string) (net.Conn, error) {
 				conn, err := dial(ctx, network, addr)
 				return deafConn{conn, &s.hangs}, err
@@ -101,8 +105,11 @@ func (s *scene) givesUpAfter(d time.Duration) context.Context {
 	}
 
 	ctx, cancel := context.WithCancel(s.t.Context())
-	time.AfterFunc(d, cancel)
-	synctest.Wait()
+	if d == 0 {
+		cancel()
+	} else {
+		time.AfterFunc(d, cancel)
+	}
 	return ctx
 }
 
