@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/stretchr/testify/assert"
 
 	"github.com/bsm/redislock/internal/redistest"
 )
@@ -97,6 +98,15 @@ func waitsForAConnection(t *testing.T, rdb *redis.Client, changes ...func(*redis
 			return dial(ctx, network, addr)
 		}
 	}}, changes...)...)
+}
+
+// openConnections gives a distant client n idle connections.
+func openConnections(t testing.TB, rdb *redis.Client, n int) {
+	var pings sync.WaitGroup
+	for range n {
+		pings.Go(func() { assert.NoError(t, rdb.Ping(t.Context()).Err()) })
+	}
+	pings.Wait()
 }
 
 // loseFirst returns a hook by which the first commands are lost. The client notices that after
