@@ -18,8 +18,7 @@ const reportTTL = 15 * time.Second
 // reports serves POST /reports/{id}. Only one request at a time makes a given report, whichever
 // process receives it.
 //
-// To serve the second request after the first, set a FairQueue, and a MaxWait far below the HTTP
-// client's timeout. To answer first and work later, call Obtain in the handler, and work with
+// To answer first and work later, call Obtain in the handler, and work with
 // lock.Context(context.WithoutCancel(request.Context())) in a goroutine for which main waits.
 type reports struct {
 	locker   *redislock.Client
@@ -30,6 +29,10 @@ type reports struct {
 	// timeout limits the whole request. Without a limit, a request that hangs would keep its lock
 	// forever, because the watchdog refreshes it.
 	timeout time.Duration
+
+	// inTurn is set if a second request is served after the first. Otherwise it is refused at once,
+	// instead of making the report again. Keep timeout below that of the HTTP client.
+	inTurn bool
 }
 
 func (r *reports) ServeHTTP(w http.ResponseWriter, request *http.Request) {
@@ -37,8 +40,14 @@ func (r *reports) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	ctx, cancel := context.WithTimeout(request.Context(), r.timeout)
 	defer cancel()
 
-	// Without a MaxWait, a second request is refused at once, instead of making the report again.
 	opt := &redislock.Options{Watchdog: r.watchdog}
+	if r.inTurn {
+		// If too many requests come, each gets its turn at the end of its wait. So MaxWait has to
+		// leave the work its time before the deadline.
+		opt.RetryStrategy = redislock.FairQueue()
+		opt.MaxWait = r.timeout / 4
+	}
+
 	id := request.PathValue("id")
 	var done, tooLong bool
 	var failed error

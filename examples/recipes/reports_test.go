@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -111,6 +112,38 @@ func TestReports_withoutTheLock(t *testing.T) {
 
 	server.Down()
 	assert.Equal(t, http.StatusServiceUnavailable, status())
+}
+
+// More requests wait for their turn than can be served. Those that get it have time for the work.
+func TestReports_overloaded(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		handler := &reports{
+			locker: redislock.New(redislocktest.NewServer(t).Client()),
+			create: func(ctx context.Context, _ string) error {
+				time.Sleep(time.Second)
+				return ctx.Err()
+			},
+			timeout: 2 * time.Second,
+			inTurn:  true,
+		}
+
+		var served atomic.Int64
+		var requests sync.WaitGroup
+		for range 15 {
+			requests.Go(func() {
+				response := httptest.NewRecorder()
+				handler.ServeHTTP(response, httptest.NewRequest(http.MethodPost, "/reports/7", nil))
+				if response.Code == http.StatusOK {
+					served.Add(1)
+				} else {
+					assert.Equal(t, http.StatusConflict, response.Code)
+				}
+			})
+			time.Sleep(410 * time.Millisecond)
+		}
+		requests.Wait()
+		assert.EqualValues(t, 7, served.Load(), "one in each second")
+	})
 }
 
 // If Redis hangs until the time is up, the work has not taken too long. Either it has not begun, or

@@ -73,6 +73,31 @@ func (l *lockTest) requireTurn(t turn, call server.Call) {
 	l.requireWaiting(t.waiting...)
 }
 
+// A waiter that leaves keeps a lock that it was handed, with a whole TTL. It never takes one.
+func TestRequest_LeaveCall(t *testing.T) {
+	onBoth(t, func(t *testing.T, l *lockTest) {
+		each(l, map[string]turn{
+			"waiting": {
+				before: holders{"1 you": h}, queue: []string{"1 me", "1 we"}, who: "1 me",
+				want: no, waiting: []string{"we"},
+			},
+			"handed over": {
+				before: holders{"1 me": soon}, queue: []string{"1 we"}, who: "1 me",
+				want: yes, after: holders{"1 me": m}, waiting: []string{"we"},
+			},
+			"handed a place": {
+				before: holders{"2 me": soon, "2 you": h}, who: "2 me",
+				want: yes, after: holders{"2 me": m, "2 you": h},
+			},
+			"a writer before a reader": {
+				before: holders{"0 you": h}, queue: []string{"1 me", "0 we"}, who: "1 me",
+				want: no, after: holders{"0 you": h, "0 we": m},
+			},
+			"free": {who: "1 me", want: no, after: nobody},
+		}, func(l *lockTest, t turn) { l.requireTurn(t, request(t.who).LeaveCall()) })
+	})
+}
+
 func TestRequest_turns(t *testing.T) {
 	onBoth(t, func(t *testing.T, l *lockTest) {
 		each(l, map[string]turn{
