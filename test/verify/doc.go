@@ -37,7 +37,8 @@
 //
 // Each round has one server or a quorum of three, and three kinds of locks. For those named once
 // and crowd, all callers come at the same moment. The former try only once, as a nightly job does.
-// The latter are hundreds, and must get the lock within 40 seconds.
+// The latter are hundreds, and must get the lock within 40 seconds. The time of hurried waiters
+// ends around a handover. Watchdogs with intervals refresh every 8 to 250 ms.
 //
 // For 40 seconds, several faults happen at a time, such as late packets, half-open connections,
 // silent servers, paused processes and refused commands. In the next 30 seconds, only those happen

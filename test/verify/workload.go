@@ -222,6 +222,9 @@ func (w *worker) options() *redislock.Options {
 	if w.style.has("watched") {
 		opt.Watchdog = w.watchdog
 	}
+	if w.style.has("intervals") { // many are shorter than a round trip
+		opt.Watchdog = redislock.NewTickWatchdog(lockTTL >> (2 + w.random.IntN(6)))
+	}
 	if w.style.has("bound") {
 		opt.HoldAtLeast = 4 * w.moment
 		opt.HoldAtMost = lockTTL * 5 / 4
@@ -235,11 +238,22 @@ func (w *worker) options() *redislock.Options {
 	return opt
 }
 
+// beat is the interval at which hurried workers release their locks. Most of them give up at about
+// these moments, too, so their time ends around a handover.
+const beat = lockTTL / 4
+
+func untilBeat() time.Duration { return beat - clock()%beat }
+
 // waiting returns the context of a call that obtains a lock. Most contexts leave enough time.
 func (w *worker) waiting() (context.Context, context.CancelFunc) {
 	if w.style.has("crowd") {
 		return context.WithCancel(w.ctx)
 	}
+	if w.style.has("hurried") && w.random.IntN(4) > 0 {
+		const around = 20 * time.Millisecond // the longest round trip
+		return context.WithTimeout(w.ctx, untilBeat()+beat-around+w.upTo(2*around))
+	}
+
 	switch w.random.IntN(20) {
 	case 0, 1:
 		return context.WithTimeout(w.ctx, w.upTo(100*time.Millisecond))
@@ -429,6 +443,9 @@ func (w *worker) use(
 	switch {
 	case w.style.callers > 0:
 		held /= time.Duration(w.style.callers) // so that all callers can have their turns in time
+
+	case w.style.has("hurried"):
+		held = untilBeat()
 
 	// In simulated time, where that costs little, this happens to one lock in eight.
 	case w.seldom() || w.upTo(lockTTL) < w.moment:
