@@ -27,11 +27,11 @@ type reports struct {
 	create   func(ctx context.Context, id string) error
 
 	// timeout limits the whole request. Without a limit, a request that hangs would keep its lock
-	// forever, because the watchdog refreshes it.
+	// forever, because the watchdog refreshes it. Keep it below the HTTP client's timeout.
 	timeout time.Duration
 
 	// inTurn is set if a second request is served after the first. Otherwise it is refused at once,
-	// instead of making the report again. Keep timeout below that of the HTTP client.
+	// instead of making the report again.
 	inTurn bool
 }
 

@@ -102,7 +102,7 @@ func TestTickWatchdog_twoRefreshesWithoutPipelines(t *testing.T) {
 	t.Parallel()
 	const ms, roundTrip = time.Millisecond, 150 * time.Millisecond
 	for _, test := range []struct{ ttl, interval time.Duration }{
-		{10 * roundTrip, 10 * ms}, {5 * time.Second, 50 * ms}, {30 * time.Second, 100 * ms},
+		{10 * roundTrip, 10 * ms}, {10 * roundTrip, 170 * ms}, {5 * time.Second, 50 * ms}, {30 * time.Second, 100 * ms},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			var delay, underWay atomic.Int64
