@@ -155,11 +155,12 @@ func TestTickWatchdog_shortIntervalPassesSilentConnections(t *testing.T) {
 			if !test.pipelines {
 				client = struct{ redis.Scripter }{rdb}
 			}
-			lock, err := redislock.Obtain(t.Context(), client, key, ttl, every(interval))
+			lock, err := redislock.Obtain(t.Context(), client, key, ttl, nil)
 			require.NoError(t, err)
 			before := lock.ValidUntil()
 
 			rdb.AddHook(loseFirst(test.silent))
+			go redislock.NewTickWatchdog(interval).Start(t.Context(), lock, ttl)
 			time.Sleep(test.within)
 			assert.Greater(t, lock.ValidUntil(), before, name)
 			assert.NoError(t, lock.Release(t.Context()), name)
