@@ -11,8 +11,8 @@ groups:
           description: >-
             Locks were gone, or could not be refreshed in time, while their holders were still
             working: somebody else may have worked at the same time. Look for an outage of Redis
-            longer than the TTL, deleted or evicted keys, a failover, or a paused process. The
-            Logger of the locks has the last error.
+            longer than half of the TTL, deleted or evicted keys, a failover, or a paused process.
+            The Logger of the locks has the last error.
       # Unlike increase over a minute, this works with a scrape interval of a minute, too.
       - alert: RedislockOutage
         expr: redislock_count{op="outage"} > redislock_count{op="outage"} offset 1m
@@ -30,7 +30,7 @@ groups:
           sum by (job, instance) (rate(redislock_count{op=~".*_error"}[5m]))
             / sum by (job, instance) (rate(redislock_count{op=~"(obtain|release|refresh)_.*"}[5m]))
             > 0.01
-        for: 5m
+        for: 7m # longer than the window, or a short outage would fire it after it has ended
         labels:
           severity: warning
         annotations:
@@ -41,12 +41,12 @@ groups:
       # Where Prometheus scrapes native histograms, this needs always_scrape_classic_histograms as well.
       - alert: RedislockLongWait
         expr: |
-          histogram_quantile(0.99, sum by (job, le) (rate(redislock_wait_seconds_bucket{kind!="election",result!="failed"}[5m]))) > 10
+          histogram_quantile(0.99, sum by (job, namespace, le) (rate(redislock_wait_seconds_bucket{kind!="election",result!="failed"}[5m]))) > 10
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: 1 % of callers wait longer than {{ $value | humanizeDuration }} for a lock'
+          summary: '{{ $labels.job }}{{ with $labels.namespace }} in {{ . }}{{ end }}: 1 % of callers wait longer than {{ $value | humanizeDuration }} for a lock'
           description: >-
             Locks are held for too long, or too many callers want them. Those who gave up are counted, too.
             Check how long locks are held, and whether the work can be split over more of them.
@@ -67,13 +67,13 @@ groups:
       # This and the next one need the observer of rlprome.
       - alert: RedislockStandstill
         expr: |
-          sum by (job) (redislock_waiting{kind!="election"}) > 0
-            unless sum by (job) (increase(redislock_count{op="obtain_success"}[5m])) > 0
+          sum by (job, namespace) (redislock_waiting{kind!="election"}) > 0
+            unless sum by (job, namespace) (increase(redislock_count{op="obtain_success"}[5m])) > 0
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: callers wait, and none gets a lock'
+          summary: '{{ $labels.job }}{{ with $labels.namespace }} in {{ . }}{{ end }}: callers wait, and none gets a lock'
           description: >-
             A holder may hang while its watchdog keeps the lock. Find it with redislock inspect, and
             limit the work with HoldAtMost. A standby that waits for good should use an Election. This
@@ -81,14 +81,14 @@ groups:
       # A leader refreshes its lock or, if its terms are short, ends one from time to time.
       - alert: RedislockNoLeader
         expr: |
-          sum by (job) (redislock_waiting{kind="election"}) > 0
-            unless sum by (job) (increase(redislock_count{op="refresh_success"}[5m])) > 0
-            unless sum by (job) (increase(redislock_hold_seconds_count{kind="election"}[5m])) > 0
+          sum by (job, namespace) (redislock_waiting{kind="election"}) > 0
+            unless sum by (job, namespace) (increase(redislock_count{op="refresh_success"}[5m])) > 0
+            unless sum by (job, namespace) (increase(redislock_hold_seconds_count{kind="election"}[5m])) > 0
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: candidates wait, and none leads'
+          summary: '{{ $labels.job }}{{ with $labels.namespace }} in {{ . }}{{ end }}: candidates wait, and none leads'
           description: >-
             Redis fails, or a process outside of this job has the key of the election. Look at it
             with redislock inspect. This stays silent if the job refreshes any other lock, if the

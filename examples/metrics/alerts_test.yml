@@ -1,6 +1,6 @@
 rule_files:
   - ../../docs/prometheus-alerts.yml
-evaluation_interval: 1m
+evaluation_interval: 15s
 tests:
   - interval: 1m
     input_series:
@@ -49,8 +49,8 @@ tests:
               description:
                 'Locks were gone, or could not be refreshed in time, while their holders were still
                 working: somebody else may have worked at the same time. Look for an outage of Redis
-                longer than the TTL, deleted or evicted keys, a failover, or a paused process. The
-                Logger of the locks has the last error.'
+                longer than half of the TTL, deleted or evicted keys, a failover, or a paused
+                process. The Logger of the locks has the last error.'
       - eval_time: 20m
         alertname: RedislockLockLost
       - eval_time: 15m
@@ -168,7 +168,7 @@ tests:
           - exp_labels: {severity: warning, job: stuck}
             exp_annotations:
               summary: 'stuck: callers wait, and none gets a lock'
-              description:
+              description: &standstill
                 'A holder may hang while its watchdog keeps the lock. Find it with redislock
                 inspect, and limit the work with HoldAtMost. A standby that waits for good should
                 use an Election. This stays silent if the job obtains any other lock, or if at times
@@ -201,7 +201,90 @@ tests:
           - exp_labels: {severity: warning, job: leaderless}
             exp_annotations:
               summary: 'leaderless: candidates wait, and none leads'
-              description:
+              description: &leaderless
                 'Redis fails, or a process outside of this job has the key of the election. Look at
                 it with redislock inspect. This stays silent if the job refreshes any other lock, if
                 the leader hangs while its watchdog keeps the lock, or if no candidate is left.'
+
+  # An outage begins after five minutes, and lasts as long as the name of the instance says. At rare,
+  # one job works every minute, and another one fails every third minute.
+  - interval: 15s
+    input_series:
+      - series: 'redislock_count{op="obtain_success",job="orders",instance="20s"}'
+        values: '0+150x20 3000 3100+150x60'
+      - series: 'redislock_count{op="obtain_error",job="orders",instance="20s"}'
+        values: '0x20 150 200x60'
+      - series: 'redislock_count{op="obtain_success",job="orders",instance="45s"}'
+        values: '0+150x20 3000 3000 3000+150x60'
+      - series: 'redislock_count{op="obtain_error",job="orders",instance="45s"}'
+        values: '0x20 150 300 450x60'
+      - series: 'redislock_count{op="obtain_success",job="orders",instance="9m"}'
+        values: '0+150x20 3000x35'
+      - series: 'redislock_count{op="obtain_error",job="orders",instance="9m"}'
+        values: '0x20 150+150x35'
+      - series: 'redislock_count{op="obtain_success",job="orders",instance="rare"}'
+        values: '0+0.25x60'
+      - series: 'redislock_count{op="obtain_error",job="orders",instance="rare"}'
+        values: '0x20 1x11 2x11 3x11 4x11'
+    promql_expr_test:
+      - expr: max_over_time(ALERTS{alertname="RedislockErrors",alertstate="firing"}[1h])
+        eval_time: 14m
+        exp_samples:
+          - labels: '{alertname="RedislockErrors",alertstate="firing",severity="warning",job="orders",instance="9m"}'
+            value: 1
+          - labels: '{alertname="RedislockErrors",alertstate="firing",severity="warning",job="orders",instance="rare"}'
+            value: 1
+
+  # Healthy copies of a job in other namespaces hide nothing, and fire nothing.
+  - interval: 1m
+    input_series:
+      - series: 'redislock_waiting{kind="exclusive",job="orders",namespace="production"}'
+        values: '1x20'
+      - series: 'redislock_waiting{kind="election",job="orders",namespace="production"}'
+        values: '1x20'
+      - series: 'redislock_wait_seconds_bucket{le="10",job="orders",namespace="production"}'
+        values: '0x20'
+      - series: 'redislock_wait_seconds_bucket{le="30",job="orders",namespace="production"}'
+        values: '0+1x20'
+      - series: 'redislock_wait_seconds_bucket{le="+Inf",job="orders",namespace="production"}'
+        values: '0+1x20'
+      - series: 'redislock_waiting{kind="exclusive",job="orders",namespace="staging"}'
+        values: '1x20'
+      - series: 'redislock_waiting{kind="election",job="orders",namespace="staging"}'
+        values: '1x20'
+      - series: 'redislock_count{op="obtain_success",job="orders",namespace="staging"}'
+        values: '0+1000x20'
+      - series: 'redislock_count{op="refresh_success",job="orders",namespace="staging"}'
+        values: '0+12x20'
+      - series: 'redislock_wait_seconds_bucket{le="10",job="orders",namespace="staging"}'
+        values: '0+1000x20'
+      - series: 'redislock_wait_seconds_bucket{le="30",job="orders",namespace="staging"}'
+        values: '0+1000x20'
+      - series: 'redislock_wait_seconds_bucket{le="+Inf",job="orders",namespace="staging"}'
+        values: '0+1000x20'
+      - series: 'redislock_waiting{kind="election",job="orders",namespace="brief"}'
+        values: '1x20'
+      - series: 'redislock_hold_seconds_count{kind="election",job="orders",namespace="brief"}'
+        values: '0+12x20'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: RedislockStandstill
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, namespace: production}
+            exp_annotations:
+              summary: 'orders in production: callers wait, and none gets a lock'
+              description: *standstill
+      - eval_time: 20m
+        alertname: RedislockNoLeader
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, namespace: production}
+            exp_annotations:
+              summary: 'orders in production: candidates wait, and none leads'
+              description: *leaderless
+      - eval_time: 20m
+        alertname: RedislockLongWait
+        exp_alerts:
+          - exp_labels: {severity: warning, job: orders, namespace: production}
+            exp_annotations:
+              summary: 'orders in production: 1 % of callers wait longer than 29.8s for a lock'
+              description: *long
