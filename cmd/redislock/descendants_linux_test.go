@@ -266,13 +266,72 @@ func TestSecondCtrlCEndsTheWait(t *testing.T) {
 	helper.awaitReady(p.process)
 
 	p.press('C')
-	require.Contains(t, p.line(), "for up to a minute or until Ctrl-C")
+	require.Contains(t, p.line(), "for up to a minute or until Ctrl-C (which may end these processes, too)")
 	assert.EqualValues(t, 1, server.Client().Exists(t.Context(), key).Val())
 
 	p.press('C')
 	require.Contains(t, p.line(), "without waiting for sh")
 	require.Equal(t, "exit 130", p.line())
 	assert.Zero(t, server.Client().Exists(t.Context(), key).Val())
+}
+
+// After Ctrl-C, the terminal shows once why the program waits, wherever standard error goes.
+func TestCtrlCShowsTheWaitOnce(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		redirection string
+		logged      int
+	}{
+		"the terminal":          {},
+		"nowhere":               {redirection: `2>/dev/null`},
+		"a file":                {redirection: `2>"$0"`, logged: 1},
+		"a reader that ends":    {redirection: `2>&1 | cat`},
+		"a reader that goes on": {redirection: `2>&1 | tee -i`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			helper := newTool(t)
+			log := filepath.Join(t.TempDir(), "log")
+			script := `trap : INT; stty -echo noflsh; "$@" ` + test.redirection + `; echo ended; read line`
+			p := startAtTerminalVia(t, urlOf(redistest.Start(t)), []string{"sh", "-c", script, log},
+				"run", key, "--", "sh", "-c", helper.in(`TOOL & wait`))
+			helper.awaitReady(p.process)
+
+			p.press('C')
+			require.Contains(t, p.line(), "keeping the lock")
+			require.NoError(t, helper.gate.Close())
+			assert.Equal(t, "ended", p.line())
+
+			text, _ := os.ReadFile(log)
+			assert.Equal(t, test.logged, strings.Count(string(text), "keeping the lock"))
+		})
+	}
+}
+
+// The second Ctrl-C ends the last process while the program makes its list. So the program does not
+// speak of processes that it cannot list.
+func TestSecondCtrlCEndsTheLastProcess(t *testing.T) {
+	t.Parallel()
+	file := filepath.Join(t.TempDir(), "goes-on")
+	require.NoError(t, os.WriteFile(file, nil, 0o600))
+	shell := []string{
+		"sh", "-c", `trap : INT; stty -echo noflsh; "$@"; echo "exit $?"; read line`, "sh",
+		"env", roleEnv + "=program among some",
+	}
+
+	// Under timeout, the worker gets each key only from the program.
+	worker := `trap : INT; echo ready; while [ -e "$0" ]; do sleep 60; done`
+	p := startAtTerminalVia(t, urlOf(redistest.Start(t)), shell,
+		"run", key, "--", "sh", "-c", `timeout 60 sh -c "$0" "$1" & wait`, worker, file)
+	require.Equal(t, "ready", p.line())
+	p.press('C')
+	require.Contains(t, p.line(), "keeping the lock")
+
+	require.NoError(t, os.Remove(file))
+	p.press('C')
+	for line := p.line(); line != "exit 130"; line = p.line() {
+		assert.NotContains(t, line, "cannot be listed")
+	}
 }
 
 // A hang-up during the wait after Ctrl-C has not ended the command, so a daemon does not get it.

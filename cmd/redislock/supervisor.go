@@ -106,6 +106,7 @@ func (s *supervisor) waitsForOthers() bool {
 		s.endedAt = time.Now()
 	}
 	all, others := s.child.list()
+	s.child.reap() // a child that has just ended is in no list, and must not count as unlisted
 	inReach := slices.ContainsFunc(others, func(p proc) bool { return !outOfReach(p) })
 
 	// A list misses a process that starts while it is made, but the kernel knows of every child.
@@ -132,24 +133,32 @@ func (s *supervisor) waitsForOthers() bool {
 		s.kill()
 		return false
 	case stepAbandon:
-		say("releasing the lock of %q without waiting for %s", s.key, describeProcesses(others))
+		if len(others) > 0 || unlisted { // otherwise only daemons are left
+			say("releasing the lock of %q without waiting for %s", s.key, describeProcesses(others))
+		}
 		return false
 	case stepAnnounce:
 		if !s.announced && !s.quiet {
-			go s.announce(others) // a terminal that takes no output must not hold up the guard
+			go s.announce(others, s.child.keyed) // a terminal that takes no output must not hold up the guard
 		}
 		s.announced = true
 	}
 	return true
 }
 
-// announce says for which processes the lock is kept.
-func (s *supervisor) announce(others []proc) {
+// announce says for which processes the lock is kept. After a key, it says so at the terminal,
+// because the user waits there, and the key may have ended the reader of standard error.
+func (s *supervisor) announce(others []proc, keyed bool) {
 	limit := "for up to a minute"
 	if s.child.atTerminal {
-		limit += " or until Ctrl-C"
+		limit += " or until Ctrl-C (which may end these processes, too)"
 	}
-	say("the command has ended; keeping the lock of %q %s, waiting for %s", s.key, limit, describeProcesses(others))
+
+	show := say
+	if keyed {
+		show = sayAtTerminal
+	}
+	show("the command has ended; keeping the lock of %q %s, waiting for %s", s.key, limit, describeProcesses(others))
 }
 
 const (
