@@ -199,7 +199,9 @@ func TestServer_RunAll_delexRefused(t *testing.T) {
 	}))
 
 	s.Run(t.Context(), released)
-	for _, r := range s.RunAll(t.Context(), []server.Call{released, released}) {
+	calls := []server.Call{released, released}
+	calls[0].TTL = time.Minute // so that a busy machine does not make the calls leave the pipeline
+	for _, r := range s.RunAll(t.Context(), calls) {
 		assert.Equal(t, server.Result{Reply: 2}, r)
 	}
 	assert.Equal(t, "evalsha delex delex evalsha evalsha", strings.Join(sent, " "))
