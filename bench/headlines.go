@@ -36,7 +36,7 @@ var headlineRows = []headline{
 		},
 	},
 	{
-		head:    "locks, out of 4, blocked until their TTL after Redis crashed (`MaxWait`)",
+		head:    "locks, out of 4, blocked until their TTL after Redis crashed and kept its data (`MaxWait`)",
 		figures: column{job: killedWithData, figure: "stuck"},
 		of:      [...]string{"redislock, backoff", "bsm/redislock", "redsync", "rueidislock, one key"},
 	},
