@@ -308,6 +308,22 @@ func TestCtrlCShowsTheWaitOnce(t *testing.T) {
 	}
 }
 
+// SIGINT for a job in the background counts as a key. The program then prints only to standard
+// error, because the terminal may stop a job that writes to it.
+func TestInterruptedBackgroundJobLeavesTheTerminalAlone(t *testing.T) {
+	t.Parallel()
+	helper := newTool(t)
+	script := `set -m; { "$@" 2>&1 | (trap '' INT; sed -u 's/^redislock/piped/'); } & read line`
+	p := startAtTerminalVia(t, urlOf(redistest.Start(t)), []string{"sh", "-c", script, "sh"},
+		"run", key, "--", "sh", "-c", helper.in(`TOOL & wait`))
+	helper.awaitReady(p.process)
+
+	job, err := syscall.Getpgid(helper.pid())
+	require.NoError(t, err)
+	require.NoError(t, syscall.Kill(-job, syscall.SIGINT))
+	assert.Contains(t, p.line(), "piped: the command has ended")
+}
+
 // The second Ctrl-C ends the last process while the program makes its list. So the program does not
 // speak of processes that it cannot list.
 func TestSecondCtrlCEndsTheLastProcess(t *testing.T) {
