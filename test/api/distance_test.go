@@ -136,6 +136,60 @@ func TestTickWatchdog_twoRefreshesWithoutPipelines(t *testing.T) {
 	}
 }
 
+// Without pipelines, the reply to a refresh decides when the next one begins. All later refreshes
+// hang here. Waits have jitter, so the earliest of many runs counts.
+func TestTickWatchdog_nextRefreshWithoutPipelines(t *testing.T) {
+	t.Parallel()
+	const ms, s = time.Millisecond, time.Second
+	for name, test := range map[string]struct {
+		ttl, interval time.Duration
+		takes         time.Duration // the first refresh
+		err           error         // of the first refresh
+		next          int           // index of the refresh that is checked
+		from, to      time.Duration // when that begins, after the first
+	}{
+		"a reply":          {ttl: 30 * s, interval: 100 * ms, takes: 150 * ms, next: 1, from: 150 * ms, to: 150 * ms},
+		"no reply":         {ttl: time.Hour, interval: 100 * ms, takes: 5 * s, next: 1, from: s, to: s},
+		"an overtaken one": {ttl: 30 * s, interval: 10 * s, takes: 4 * s, next: 2, from: 9 * s, to: 10 * s},
+		"an overtaken failure": {
+			ttl: 6 * s, interval: 100 * ms, takes: 510 * ms, err: errLoading, next: 2, from: 750 * ms, to: 990 * ms,
+		},
+	} {
+		earliest := forever
+		for range 40 {
+			synctest.Test(t, func(t *testing.T) {
+				var commands atomic.Int64
+				begun := make(chan time.Time, 1000)
+				locker := redislock.New(scripter{answer: func(context.Context, string) (any, error) {
+					switch commands.Add(1) {
+					case 1: // takes the lock
+					case 2:
+						begun <- time.Now()
+						time.Sleep(test.takes)
+						return int64(1), test.err
+					default:
+						begun <- time.Now()
+						time.Sleep(10 * s)
+					}
+					return int64(1), nil
+				}})
+				lock, err := locker.Obtain(t.Context(), key, test.ttl, every(test.interval))
+				require.NoError(t, err)
+
+				first := <-begun
+				for range test.next {
+					<-begun
+				}
+				earliest = min(earliest, time.Since(first))
+				assert.NoError(t, lock.Release(t.Context()), name)
+				time.Sleep(time.Minute)
+			})
+		}
+		assert.GreaterOrEqual(t, earliest, test.from, name)
+		assert.LessOrEqual(t, earliest, test.to, name)
+	}
+}
+
 // Refreshes that are not answered are repeated, so they pass silent connections. With pipelines, a
 // short interval passes them sooner.
 func TestTickWatchdog_shortIntervalPassesSilentConnections(t *testing.T) {
