@@ -11,7 +11,7 @@ import (
 )
 
 // Commit is that version.
-const Commit = "90076a2"
+const Commit = "90f495e"
 
 // needHistory skips a test in a shallow clone, which does not have that version.
 func needHistory(t testing.TB, root string) {

@@ -97,7 +97,7 @@ func TestFairQueue_overload(t *testing.T) {
 		"another region":    {roundTrip: 70 * ms, gap: 47 * ms, opt: options{MaxWait: 2000 * ms}},
 		"another continent": {roundTrip: 200 * ms, gap: 97 * ms, opt: options{MaxWait: 1000 * ms}},
 		"no time to wait":   {roundTrip: 70 * ms, gap: 31 * ms, opt: options{MaxWait: 50 * ms}},
-		"a deadline":        {roundTrip: 20 * ms, gap: 13 * ms, deadline: 200 * ms},
+		"a later deadline":  {roundTrip: 20 * ms, gap: 13 * ms, deadline: 300 * ms, opt: options{MaxWait: 200 * ms}},
 		"Do": {
 			roundTrip: 20 * ms, gap: 13 * ms, deadline: 300 * ms, byDo: true, opt: options{MaxWait: 200 * ms},
 		},
@@ -129,13 +129,17 @@ func TestFairQueue_overload(t *testing.T) {
 }
 
 // A waiter is handed the lock just before its time ends, so the message comes too late. It keeps
-// the lock if it can use it. Otherwise it hands the lock to the next waiter by one command.
+// the lock if its context lasts. Otherwise it hands the lock to the next waiter by one command.
 func TestFairQueue_handoverAtTheLastMoment(t *testing.T) {
 	t.Parallel()
 	const wait, roundTrip = 2 * time.Second, 100 * time.Millisecond
 	noWork := func(context.Context) error { return nil }
 	byObtain := func(ctx context.Context, locker *redislock.Client, opt *redislock.Options) error {
 		_, err := locker.Obtain(ctx, key, ttl, opt)
+		return err
+	}
+	byMulti := func(ctx context.Context, locker *redislock.Client, opt *redislock.Options) error {
+		_, err := locker.ObtainMulti(ctx, []string{key}, ttl, opt)
 		return err
 	}
 	byDo := func(ctx context.Context, locker *redislock.Client, opt *redislock.Options) error {
@@ -151,14 +155,17 @@ func TestFairQueue_handoverAtTheLastMoment(t *testing.T) {
 		canceled          bool
 		want              error
 	}{
-		"Obtain, MaxWait":     {call: byObtain, maxWait: wait, deadline: forever},
-		"Obtain, deadline":    {call: byObtain, deadline: wait},
-		"Obtain, canceled":    {call: byObtain, deadline: forever, canceled: true, want: redislock.ErrNotObtained},
-		"Do, MaxWait":         {call: byDo, maxWait: wait, deadline: 2 * wait},
-		"Do, deadline":        {call: byDo, deadline: wait, want: redislock.ErrNotObtained},
-		"Do, both":            {call: byDo, maxWait: wait, deadline: wait + 1, want: redislock.ErrNotObtained},
-		"candidate, MaxWait":  {call: byElection, maxWait: wait, deadline: forever},
-		"candidate, deadline": {call: byElection, deadline: wait, want: context.DeadlineExceeded},
+		"Obtain, MaxWait":       {call: byObtain, maxWait: wait, deadline: forever},
+		"Obtain, deadline":      {call: byObtain, deadline: wait, want: redislock.ErrNotObtained},
+		"Obtain, both":          {call: byObtain, maxWait: wait, deadline: wait + 1, want: redislock.ErrNotObtained},
+		"Obtain, canceled":      {call: byObtain, deadline: forever, canceled: true, want: redislock.ErrNotObtained},
+		"ObtainMulti, MaxWait":  {call: byMulti, maxWait: wait, deadline: forever},
+		"ObtainMulti, deadline": {call: byMulti, deadline: wait, want: redislock.ErrNotObtained},
+		"Do, MaxWait":           {call: byDo, maxWait: wait, deadline: 2 * wait},
+		"Do, deadline":          {call: byDo, deadline: wait, want: redislock.ErrNotObtained},
+		"Do, both":              {call: byDo, maxWait: wait, deadline: wait + 1, want: redislock.ErrNotObtained},
+		"candidate, MaxWait":    {call: byElection, maxWait: wait, deadline: forever},
+		"candidate, deadline":   {call: byElection, deadline: wait, want: context.DeadlineExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -244,14 +244,20 @@ const beat = lockTTL / 4
 
 func untilBeat() time.Duration { return beat - clock()%beat }
 
-// waiting returns the context of a call that obtains a lock. Most contexts leave enough time.
-func (w *worker) waiting() (context.Context, context.CancelFunc) {
+// waiting returns the context of a call that obtains a lock. Most contexts leave enough time. A
+// hurried call may get a MaxWait in opt instead, because only then does it keep a late handover.
+func (w *worker) waiting(opt *redislock.Options) (context.Context, context.CancelFunc) {
 	if w.style.has("crowd") {
 		return context.WithCancel(w.ctx)
 	}
 	if w.style.has("hurried") && w.random.IntN(4) > 0 {
 		const around = 20 * time.Millisecond // the longest round trip
-		return context.WithTimeout(w.ctx, untilBeat()+beat-around+w.upTo(2*around))
+		wait := untilBeat() + beat - around + w.upTo(2*around)
+		if w.random.IntN(3) == 0 {
+			return context.WithTimeout(w.ctx, wait)
+		}
+		opt.MaxWait = wait
+		return context.WithCancel(w.ctx)
 	}
 
 	switch w.random.IntN(20) {
@@ -270,7 +276,7 @@ func (w *worker) waiting() (context.Context, context.CancelFunc) {
 
 // turn obtains, holds and releases one lock.
 func (w *worker) turn(t *turn, opt *redislock.Options) {
-	ctx, cancel := w.waiting()
+	ctx, cancel := w.waiting(opt)
 	defer cancel()
 
 	// A call with a custom token that fails leaves its lock behind, so that has a short TTL.
