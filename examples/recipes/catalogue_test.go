@@ -3,12 +3,18 @@ package recipes
 import (
 	"context"
 	"errors"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/bsm/redislock"
 	"github.com/bsm/redislock/internal/redistest"
+	"github.com/bsm/redislock/redislocktest"
 )
 
 // A process dies in the middle of a rebuild. The next reader rebuilds the catalogue, and does not
@@ -39,4 +45,157 @@ func TestCatalogue_read(t *testing.T) {
 		return nil
 	}
 	assert.NoError(t, c.read(t.Context(), read))
+}
+
+// A source has the data of a catalogue, which is outdated until a build has succeeded.
+type source struct {
+	first  func(ctx context.Context) error // is the first build; each later one takes a second
+	builds atomic.Int64
+	built  atomic.Bool
+}
+
+func (s *source) build(ctx context.Context) error {
+	build := lasting(time.Second)
+	if s.builds.Add(1) == 1 {
+		build = s.first
+	}
+	err := build(ctx)
+	s.built.Store(err == nil)
+	return err
+}
+
+// process returns the catalogue as one more process has it.
+func (s *source) process(server *redislocktest.Server) *catalogue {
+	return &catalogue{
+		locker:   redislock.New(server.Client()),
+		watchdog: redislock.NewTickWatchdog(0),
+		key:      "catalogue",
+		outdated: func(context.Context) (bool, error) { return !s.built.Load(), nil },
+		build:    s.build,
+	}
+}
+
+// lasting returns work that takes the time length, unless its context ends.
+func lasting(length time.Duration) func(context.Context) error {
+	return func(ctx context.Context) error {
+		select {
+		case <-time.After(length):
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// Requests keep coming to two processes, and give up before the first rebuild has ended. Each
+// returns in time, and all that last until the catalogue is ready are served.
+func TestCatalogue_rush(t *testing.T) {
+	const ms, second, timeout = time.Millisecond, time.Second, 2 * time.Second
+	for name, test := range map[string]struct {
+		gap        time.Duration // between two requests
+		firstBuild time.Duration
+		ready      time.Duration
+		builds     int64
+	}{
+		"the source hangs once":    {gap: 50 * ms, firstBuild: 5 * second, ready: 5 * second, builds: 1},
+		"a slow rebuild":           {gap: 50 * ms, firstBuild: 3 * second, ready: 3 * second, builds: 1},
+		"a rebuild hangs for good": {gap: 1700 * ms, firstBuild: time.Hour, ready: maxRebuild + second, builds: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				server := redislocktest.NewServer(t)
+				s := &source{first: lasting(test.firstBuild)}
+				processes := []*catalogue{s.process(server), s.process(server)}
+
+				ready := time.Now().Add(test.ready)
+				var requests sync.WaitGroup
+				for i := 0; time.Since(ready) < timeout; i++ {
+					requests.Go(func() {
+						deadline := time.Now().Add(timeout)
+						ctx, cancel := context.WithDeadline(t.Context(), deadline)
+						defer cancel()
+						err := processes[i%2].read(ctx, func(context.Context) error {
+							assert.True(t, s.built.Load())
+							return nil
+						})
+
+						assert.False(t, time.Now().After(deadline), "request %d is late", i)
+						if deadline.After(ready) {
+							assert.NoError(t, err, "request %d", i)
+						}
+					})
+					time.Sleep(test.gap)
+				}
+				requests.Wait()
+				assert.Equal(t, test.builds, s.builds.Load())
+			})
+		})
+	}
+}
+
+// Many requests of a process find the catalogue outdated. Only one rebuild queues for the lock.
+func TestCatalogue_oneRebuildQueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &source{first: lasting(time.Second)}
+		c := s.process(redislocktest.NewServer(t))
+		c.outdated = func(context.Context) (bool, error) {
+			time.Sleep(time.Millisecond) // so that all requests get here
+			return !s.built.Load(), nil
+		}
+		reader, err := c.locker.Obtain(t.Context(), c.key, catalogueTTL, c.options(true))
+		require.NoError(t, err)
+
+		var requests sync.WaitGroup
+		for range 10 {
+			requests.Go(func() { assert.NoError(t, c.read(t.Context(), lasting(0))) })
+		}
+		time.Sleep(time.Second)
+		info, err := c.locker.Inspect(t.Context(), c.key)
+		assert.NoError(t, err)
+		assert.Len(t, info.Waiters, 1)
+
+		assert.NoError(t, reader.Release(t.Context()))
+		requests.Wait()
+	})
+}
+
+// A rebuild ends with its lock, and the next request starts another.
+func TestCatalogue_lockIsLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := redislocktest.NewServer(t)
+		s := &source{first: lasting(time.Hour)}
+		c := s.process(server)
+
+		start := time.Now()
+		time.AfterFunc(time.Second, func() { server.Lose(c.key) })
+		assert.ErrorIs(t, c.read(t.Context(), lasting(0)), redislock.ErrLockNotHeld)
+		assert.Less(t, time.Since(start), catalogueTTL)
+		assert.NoError(t, c.read(t.Context(), lasting(0)))
+	})
+}
+
+// A rebuild that hangs and ignores its context does not keep the other processes out for good.
+func TestCatalogue_buildIgnoresItsContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := redislocktest.NewServer(t)
+		s := &source{first: func(context.Context) error { return lasting(time.Hour)(t.Context()) }}
+		start := time.Now()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		assert.ErrorIs(t, s.process(server).read(ctx, lasting(0)), context.DeadlineExceeded)
+
+		assert.NoError(t, s.process(server).read(t.Context(), lasting(0)))
+		assert.WithinDuration(t, start.Add(maxRebuild), time.Now(), 2*time.Second)
+	})
+}
+
+// A panic of build fails its requests, and does not end the process.
+func TestCatalogue_buildPanics(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &source{first: func(context.Context) error { panic("no articles") }}
+		c := s.process(redislocktest.NewServer(t))
+
+		assert.ErrorContains(t, c.read(t.Context(), lasting(0)), "no articles")
+		assert.NoError(t, c.read(t.Context(), lasting(0)))
+	})
 }
