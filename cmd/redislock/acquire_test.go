@@ -57,3 +57,38 @@ func TestAcquire_waits(t *testing.T) {
 	assert.Len(t, p.line(), tokenLength)
 	assert.Zero(t, p.code())
 }
+
+// Connecting to a distant Redis uses up a short -wait. A call that fails leaves no lock behind.
+func TestAcquire_shortWaitFarAway(t *testing.T) {
+	t.Parallel()
+	const roundTrip = 300 * time.Millisecond
+	server := redistest.Start(t)
+	output(t, urlOf(server), "acquire", key) // loads the script
+	proxy := redistest.StartProxy(t, server.Addr)
+	proxy.DelayReplies(roundTrip)
+
+	byWait := make(map[string]*process) // the wait is also the key
+	for wait := 2 * roundTrip; wait < 6*roundTrip; wait += roundTrip / 2 {
+		byWait[wait.String()] = start(t, "redis://"+proxy.Addr, "acquire", "-wait", wait.String(), wait.String())
+	}
+	for wait, p := range byWait {
+		obtained := p.code() == 0
+		taken := server.Client().Exists(t.Context(), wait).Val() == 1
+		assert.Equal(t, obtained, taken, "-wait %s", wait)
+	}
+}
+
+// Connecting is a part of the wait, but Redis keeps enough time to reply.
+func TestAcquire_waitAfterConnecting(t *testing.T) {
+	t.Parallel()
+	const ms = time.Millisecond
+	for name, test := range map[string]struct{ wait, connecting, want time.Duration }{
+		"a long wait":       {wait: 9000 * ms, connecting: 800 * ms, want: 8200 * ms},
+		"a near Redis":      {wait: 10 * ms, connecting: ms, want: minWait},
+		"a distant Cluster": {wait: 1500 * ms, connecting: 1400 * ms, want: 1400 * ms},
+		"a late proxy":      {wait: 5000 * ms, connecting: 4500 * ms, want: 2000 * ms},
+	} {
+		r := &runner{wait: test.wait, command: []string{"true"}}
+		assert.Equal(t, test.want, r.options(test.connecting).MaxWait, name)
+	}
+}
