@@ -522,6 +522,10 @@ func ExampleOptions_holdAtMost() {
 
 // A slow service gets at most five calls at a time, from any number of processes.
 //
+// The calls are for requests whose HTTP clients give up after two seconds. MaxWait plus the work
+// must be shorter than that, or next to no request is served in a rush. Only a background job may
+// wait long.
+//
 // Use the same limit in all calls, because each compares the number of holders with its own. There
 // are no weights. A caller without a Limit waits until it is alone.
 func ExampleOptions_limit() {
@@ -530,8 +534,8 @@ func ExampleOptions_limit() {
 	locker := redislock.New(client).WithOptions(&redislock.Options{
 		Limit:         5,
 		Watchdog:      redislock.NewTickWatchdog(0),
-		RetryStrategy: redislock.FairQueue(), // the other calls wait for their turn,
-		MaxWait:       time.Minute,           // for up to a minute
+		RetryStrategy: redislock.FairQueue(),   // the other calls wait for their turn,
+		MaxWait:       1500 * time.Millisecond, // and leave the work half a second
 	})
 
 	var calls atomic.Int64
@@ -562,6 +566,9 @@ func ExampleOptions_limit() {
 // withPlace runs work with a number from 0 to places-1, which no other caller has meanwhile. A
 // semaphore lets the callers in, in order. Inside it, each takes the first free one of as many
 // plain locks.
+//
+// withPlace is for background jobs, which may wait long. For a request, MaxWait plus the work must
+// be shorter than its timeout, also if that is the HTTP client's.
 func withPlace(
 	ctx context.Context, locker *redislock.Client, key string, places int,
 	work func(ctx context.Context, place int) error,
@@ -571,7 +578,7 @@ func withPlace(
 	inTurn := &redislock.Options{
 		Limit:         places,
 		RetryStrategy: redislock.FairQueue(),
-		MaxWait:       time.Hour,
+		MaxWait:       time.Hour, // too long for a request
 		Watchdog:      watchdog,
 	}
 	ifFree := &redislock.Options{Limit: 1, RetryStrategy: redislock.SkipIfTaken(), Watchdog: watchdog}

@@ -30,7 +30,7 @@ type events struct {
 func (e *events) handle(ctx context.Context, event string, apply func(ctx context.Context, tx *sql.Tx) error) error {
 	opt := &redislock.Options{
 		RetryStrategy: redislock.FairQueue(),
-		MaxWait:       5 * time.Second, // shorter than the sender waits for an answer
+		MaxWait:       5 * time.Second, // with the work, shorter than the sender's timeout
 		Watchdog:      redislock.NewTickWatchdog(0),
 	}
 	// The lock only spares work: the second delivery waits for the first, and finds its mark.
