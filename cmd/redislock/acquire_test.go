@@ -68,14 +68,17 @@ func TestAcquire_shortWaitFarAway(t *testing.T) {
 	proxy.DelayReplies(roundTrip)
 
 	byWait := make(map[string]*process) // the wait is also the key
-	for wait := 2 * roundTrip; wait < 6*roundTrip; wait += roundTrip / 2 {
+	for wait := 2 * roundTrip; wait < 8*roundTrip; wait += roundTrip / 2 {
 		byWait[wait.String()] = start(t, "redis://"+proxy.Addr, "acquire", "-wait", wait.String(), wait.String())
 	}
+	var codes []int
 	for wait, p := range byWait {
-		obtained := p.code() == 0
+		code := p.code()
+		codes = append(codes, code)
 		taken := server.Client().Exists(t.Context(), wait).Val() == 1
-		assert.Equal(t, obtained, taken, "-wait %s", wait)
+		assert.Equal(t, code == 0, taken, "-wait %s", wait)
 	}
+	assert.Contains(t, codes, 0, "a wait that is enough to connect gets the lock")
 }
 
 // Connecting is a part of the wait, but Redis keeps enough time to reply.
