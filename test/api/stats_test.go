@@ -93,6 +93,8 @@ func TestStats_everyField(t *testing.T) {
 		canceled, cancel := context.WithCancel(ctx)
 		cancel()
 		rdb := redistest.Simulated(t)
+		var full atomic.Bool
+		rdb.AddHook(redistest.FailWhile(&full, redistest.Refusal("OOM")))
 		watched := &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)}
 
 		grown := statsDuring(func() {
@@ -111,7 +113,7 @@ func TestStats_everyField(t *testing.T) {
 			_ = obtain(t, rdb, nil).Release(canceled)
 			_ = new(redislock.Lock).Release(ctx)
 
-			rdb.AddHook(redistest.Hook(func([]redis.Cmder, func() error) error { return redistest.Refusal("OOM") }))
+			full.Store(true)
 			_, _ = redislock.Obtain(ctx, rdb, key, ttl, &redislock.Options{MaxWait: time.Second})
 		})
 		for field, count := range redistest.Counters(grown) {
@@ -182,15 +184,18 @@ func TestStats_outage(t *testing.T) {
 // A refresh of the watchdog may meet one of the holder on the nodes of a quorum. That is no outage.
 func TestStats_refreshesMeetOnAQuorum(t *testing.T) {
 	onQuorum(t, func(t *testing.T, locker *redislock.Client, nodes []*redis.Client) {
-		lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)})
-		require.NoError(t, err)
-		synctest.Wait()
+		var slow atomic.Bool
 		for _, node := range nodes {
-			node.AddHook(redistest.Hook(func(_ []redis.Cmder, next func() error) error {
+			node.AddHook(redistest.While(&slow, func(_ []redis.Cmder, next func() error) error {
 				time.Sleep(time.Second)
 				return next()
 			}))
 		}
+
+		lock, err := locker.Obtain(t.Context(), key, ttl, &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)})
+		require.NoError(t, err)
+		synctest.Wait()
+		slow.Store(true)
 
 		got := statsDuring(func() {
 			for start := time.Now(); time.Since(start) < ttl/2; {
@@ -200,4 +205,35 @@ func TestStats_refreshesMeetOnAQuorum(t *testing.T) {
 		assert.Positive(t, got.WatchdogTick)
 		assert.Zero(t, got.Outage)
 	})
+}
+
+// A delegatingWatchdog runs for the time own, and lets a TickWatchdog run for the time delegated.
+type delegatingWatchdog struct{ own, delegated time.Duration }
+
+func (w delegatingWatchdog) Start(ctx context.Context, lock *redislock.Lock, ttl time.Duration) {
+	ctx, cancel := context.WithCancel(ctx)
+	time.AfterFunc(w.delegated, cancel)
+	go redislock.NewTickWatchdog(0).Start(ctx, lock, ttl)
+	time.Sleep(w.own)
+}
+
+func (delegatingWatchdog) Stop() {}
+
+// A lock with two watchdogs counts once, until both have stopped.
+func TestStats_twoWatchdogsOfALock(t *testing.T) {
+	for name, watchdog := range map[string]delegatingWatchdog{
+		"the custom one ends first":   {own: time.Second, delegated: 3 * time.Second},
+		"the TickWatchdog ends first": {own: 3 * time.Second, delegated: time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			got := statsDuring(func() {
+				obtain(t, answering(1), &redislock.Options{Watchdog: watchdog})
+				time.Sleep(2 * time.Second)
+			})
+			assert.Equal(t, redislock.Stats{Obtain: redislock.Status{Success: 1}, Watchdog: 1}, got, name)
+
+			got = statsDuring(func() { time.Sleep(2 * time.Second) })
+			assert.Equal(t, redislock.Stats{WatchdogDone: 1}, got, name)
+		})
+	}
 }
