@@ -47,20 +47,24 @@ func TestTickWatchdog_onePoolFails(t *testing.T) {
 		return &net.OpError{Op: "dial", Err: context.DeadlineExceeded}
 	}
 
+	var failing atomic.Bool
 	for name, fault := range map[string]redis.Hook{
-		"the connections for commands are silent":  onlyCommands{silent},
-		"the connections for pipelines are silent": onlyPipelines{silent},
-		"the dials for pipelines time out":         onlyPipelines{dialTimesOut},
+		"the connections for commands are silent":  onlyCommands{redistest.While(&failing, silent)},
+		"the connections for pipelines are silent": onlyPipelines{redistest.While(&failing, silent)},
+		"the dials for pipelines time out":         onlyPipelines{redistest.While(&failing, dialTimesOut)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inSimulatedTime(t, func(t *testing.T, locker *redislock.Client, nodes []*redis.Client) {
+				failing.Store(false)
+				for _, node := range nodes {
+					node.AddHook(fault)
+				}
+
 				opt := &redislock.Options{Watchdog: redislock.NewTickWatchdog(0)}
 				lock, err := locker.Obtain(t.Context(), key, ttl, opt)
 				require.NoError(t, err)
 				time.Sleep(time.Second) // until all nodes have answered
-				for _, node := range nodes {
-					node.AddHook(fault)
-				}
+				failing.Store(true)
 
 				time.Sleep(3 * ttl)
 				assert.NoError(t, lock.Err())
@@ -112,12 +116,16 @@ func TestObtain_allConnectionsAreClosed(t *testing.T) {
 	rdb := redistest.Client(t, redistest.Embedded(t).Addr())
 	warmUp(t, rdb, nil)
 	var sent atomic.Int32
-	rdb.AddHook(onlyCommands{func([]redis.Cmder, func() error) error {
-		sent.Add(1)
+	rdb.AddHook(onlyCommands{func(cmds []redis.Cmder, _ func() error) error {
+		// The clean-up in the background sends other commands.
+		if name := redistest.CommandName(cmds[0]); name == "set" || name == "obtain" {
+			sent.Add(1)
+		}
 		return net.ErrClosed
 	}})
 
 	_, err := redislock.Obtain(t.Context(), rdb, key, ttl, nil)
 	require.ErrorIs(t, err, net.ErrClosed)
+	assert.Greater(t, int(sent.Load()), rdb.Options().MaxRetries)
 	assert.LessOrEqual(t, int(sent.Load()), 2+rdb.Options().MaxRetries, "once more for the idle connection")
 }

@@ -186,8 +186,14 @@ func TestQuorum_holderLearnsOfALossAfterAnOutage(t *testing.T) {
 				require.NoError(t, nodes[2].FlushAll(t.Context()).Err())
 				zones.become(first, nodeRefuses, nodeRefuses)
 				time.Sleep(ttl / 5)
-				zones.become(first, nodeAnswers, nodeAnswers)
-				time.Sleep(ttl / 5)
+
+				// The nodes return when a refresh has reached the last of them. If they returned in the
+				// middle of one, its vote would stay undecided.
+				zones.become(first, nodeRefuses, func() error {
+					zones.become(first, nodeAnswers, nodeAnswers)
+					return nodeRefuses()
+				})
+				time.Sleep(ttl / 3)
 				assert.Equal(t, 1, release())
 			})
 		})

@@ -20,13 +20,15 @@ import (
 
 const errLoading = redistest.Refusal("LOADING Redis is loading the dataset in memory")
 
-// refuseFor makes servers refuse all commands from now on, until the time has passed.
-func refuseFor(length time.Duration, nodes ...*redis.Client) {
+// mayRefuse returns a function that makes servers refuse all commands until the time has passed.
+func mayRefuse(nodes ...*redis.Client) (refuseFor func(time.Duration)) {
 	var refusing atomic.Bool
-	refusing.Store(true)
-	time.AfterFunc(length, func() { refusing.Store(false) })
 	for _, node := range nodes {
 		node.AddHook(redistest.FailWhile(&refusing, errLoading))
+	}
+	return func(length time.Duration) {
+		refusing.Store(true)
+		time.AfterFunc(length, func() { refusing.Store(false) })
 	}
 }
 
@@ -62,10 +64,11 @@ func TestSkipIfTaken_taken(t *testing.T) {
 func TestSkipIfTaken_outlastsAnOutage(t *testing.T) {
 	t.Parallel()
 	inSimulatedTime(t, func(t *testing.T, locker *redislock.Client, nodes []*redis.Client) {
+		refuseFor := mayRefuse(nodes...)
 		skip := &redislock.Options{RetryStrategy: redislock.SkipIfTaken()}
 		for _, want := range []error{nil, redislock.ErrNotObtained} {
 			synctest.Wait() // all nodes have answered
-			refuseFor(20*time.Second, nodes...)
+			refuseFor(20 * time.Second)
 			start := time.Now()
 			_, err := locker.Obtain(t.Context(), key, ttl, skip)
 			assert.Equal(t, want, err)
@@ -89,7 +92,8 @@ func TestSkipIfTaken_limit(t *testing.T) {
 				ctx, cancel = context.WithTimeout(ctx, test.timeout)
 				defer cancel()
 			}
-			refuseFor(time.Hour, nodes...)
+			refuseFor := mayRefuse(nodes...)
+			refuseFor(time.Hour)
 
 			start := time.Now()
 			opt := &redislock.Options{RetryStrategy: redislock.SkipIfTaken(), MaxWait: test.maxWait}
@@ -123,9 +127,10 @@ func TestSkipIfTaken_hangsAfterARefusal(t *testing.T) {
 func TestSkipIfTaken_customToken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rdb := redistest.Simulated(t, withoutRetries)
+		refuseFor := mayRefuse(rdb)
 		opt := &redislock.Options{RetryStrategy: redislock.SkipIfTaken(), Token: "me", FenceKey: "fence"}
 		first := obtain(t, rdb, opt)
-		refuseFor(time.Second, rdb)
+		refuseFor(time.Second)
 		assert.Equal(t, first.FenceToken(), obtain(t, rdb, opt).FenceToken(), "the lock was free in between")
 	})
 }
@@ -174,11 +179,12 @@ func TestSkipIfTaken_handsOver(t *testing.T) {
 func TestSkipIfTaken_refresh(t *testing.T) {
 	t.Parallel()
 	inSimulatedTime(t, func(t *testing.T, locker *redislock.Client, nodes []*redis.Client) {
+		refuseFor := mayRefuse(nodes...)
 		lock, err := locker.Obtain(t.Context(), key, ttl, nil)
 		require.NoError(t, err)
 		synctest.Wait()
 
-		refuseFor(5*time.Second, nodes...)
+		refuseFor(5 * time.Second)
 		assert.NoError(t, lock.Refresh(t.Context(), ttl, &redislock.Options{RetryStrategy: redislock.SkipIfTaken()}))
 	})
 }

@@ -309,6 +309,8 @@ func TestFault_watchdogCancelsItsOwnReleases(t *testing.T) {
 	for _, ofLostLock := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			rdb := redistest.Simulated(t)
+			var down atomic.Bool
+			rdb.AddHook(redistest.FailWhile(&down, io.EOF))
 			ctx := t.Context()
 			if ofLostLock {
 				ctx = obtain(t, rdb, nil).Context(ctx)
@@ -320,10 +322,8 @@ func TestFault_watchdogCancelsItsOwnReleases(t *testing.T) {
 				require.NoError(t, err)
 			}
 
-			var down atomic.Bool
 			down.Store(true)
 			defer down.Store(false)
-			rdb.AddHook(redistest.FailWhile(&down, io.EOF))
 			got := statsDuring(func() { assert.Error(t, watchdog.Release(ctx)) })
 			assert.Equal(t, redislock.Status{Error: 10}, got.Release)
 		})
