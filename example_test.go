@@ -189,6 +189,89 @@ func ExampleTickWatchdog() {
 	// released: <nil>
 }
 
+// A progressWatchdog keeps a lock only while its job reports progress. The lock of a job that has
+// stalled expires, unless the job goes on before that. One value serves any number of locks.
+type progressWatchdog struct {
+	ticks    *redislock.TickWatchdog // does the refreshing, and may serve other locks, too
+	patience time.Duration           // a job has stalled after this time without progress
+
+	// lastProgress returns when the job under the lock for key has last reported progress, or the
+	// zero time. It must be safe for concurrent use.
+	lastProgress func(key string) time.Time
+}
+
+// Start keeps the state of the lock in its own variables, and returns when ctx ends.
+func (w progressWatchdog) Start(ctx context.Context, lock *redislock.Lock, ttl time.Duration) {
+	obtained := time.Now()
+	works := func() bool { return min(time.Since(obtained), time.Since(w.lastProgress(lock.Key()))) < w.patience }
+	stalls := func() bool { return !works() }
+
+	for ctx.Err() == nil {
+		working, cancel := context.WithCancel(ctx)
+		go func() {
+			defer cancel()
+			pollUntil(ctx, ttl/100, stalls)
+		}()
+
+		w.ticks.Start(working, lock, ttl)
+		if working.Err() == nil {
+			return // w.ticks was stopped
+		}
+		pollUntil(ctx, ttl/100, works)
+	}
+}
+
+// Stop is empty, because a release ends the context of Start. w.ticks.Stop would end the refreshing
+// of all locks.
+func (progressWatchdog) Stop() {}
+
+// pollUntil returns when condition is true, or ctx ends.
+func pollUntil(ctx context.Context, interval time.Duration, condition func() bool) {
+	for !condition() {
+		select {
+		case <-time.After(interval):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// A job may take any time while it makes progress. If it hangs, it loses its lock, so that another
+// process can take over.
+func ExampleWatchdog() {
+	client, closeClient := connect()
+	defer closeClient()
+
+	var progress sync.Map // the time of the last progress, by key
+	opt := &redislock.Options{Watchdog: progressWatchdog{
+		ticks:    redislock.NewTickWatchdog(0),
+		patience: 500 * time.Millisecond, // longer than the slowest step of a job
+		lastProgress: func(key string) time.Time {
+			value, _ := progress.Load(key)
+			last, _ := value.(time.Time)
+			return last
+		},
+	}}
+
+	const key = "lock:import"
+	const ttl = time.Second // for this example only; take 15 seconds or more
+	err := redislock.New(client).Do(context.Background(), key, ttl, opt, func(ctx context.Context) error {
+		defer progress.Delete(key)
+		for page := range 2 {
+			fmt.Println("imported page", page)
+			progress.Store(key, time.Now())
+		}
+		<-ctx.Done() // the source of the pages hangs
+		return ctx.Err()
+	})
+	fmt.Println("lost:", errors.Is(err, redislock.ErrLockNotHeld))
+
+	// Output:
+	// imported page 0
+	// imported page 1
+	// lost: true
+}
+
 func ExampleClient_Do() {
 	client, closeClient := connect()
 	defer closeClient()
