@@ -190,7 +190,8 @@ func ExampleTickWatchdog() {
 }
 
 // A progressWatchdog keeps a lock only while its job reports progress. The lock of a job that has
-// stalled expires, unless the job goes on before that. One value serves any number of locks.
+// stalled expires, unless the job goes on before that. One value serves any number of locks, with
+// one job for each key.
 type progressWatchdog struct {
 	ticks    *redislock.TickWatchdog // does the refreshing, and may serve other locks, too
 	patience time.Duration           // a job has stalled after this time without progress

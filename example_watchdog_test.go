@@ -109,7 +109,7 @@ func (w lateWatchdog) Start(ctx context.Context, lock *redislock.Lock, ttl time.
 	w.progressWatchdog.Start(ctx, lock, ttl)
 }
 
-// After a release that precedes Start, Start returns at once, and the watchdog serves the next lock.
+// After a release that precedes Start, Start returns at once, and the next lock is kept.
 func TestProgressWatchdog_releaseBeforeStart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := redislocktest.NewServer(t).Client()
@@ -162,7 +162,7 @@ func TestProgressWatchdog_redisHangs(t *testing.T) {
 	})
 }
 
-// If the program stops the TickWatchdog, the refreshing does not begin again.
+// If the program stops the TickWatchdog while the job works, the refreshing does not begin again.
 func TestProgressWatchdog_ticksAreStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		watchdog := stallingFor(0)

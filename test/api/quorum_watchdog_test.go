@@ -189,11 +189,14 @@ func TestQuorum_holderLearnsOfALossAfterAnOutage(t *testing.T) {
 
 				// The nodes return when a refresh has reached the last of them. If they returned in the
 				// middle of one, its vote would stay undecided.
+				outage, end := context.WithCancel(t.Context())
 				zones.become(first, nodeRefuses, func() error {
+					defer end()
 					zones.become(first, nodeAnswers, nodeAnswers)
 					return nodeRefuses()
 				})
-				time.Sleep(ttl / 3)
+				<-outage.Done()
+				time.Sleep(ttl / 5)
 				assert.Equal(t, 1, release())
 			})
 		})

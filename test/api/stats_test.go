@@ -237,3 +237,16 @@ func TestStats_twoWatchdogsOfALock(t *testing.T) {
 		})
 	}
 }
+
+// A custom watchdog may return before its TickWatchdog has started. One lock is being refreshed.
+func TestStats_watchdogReturnsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var lock *redislock.Lock
+		got := statsDuring(func() {
+			lock = obtain(t, answering(1), &redislock.Options{Watchdog: delegatingWatchdog{delegated: time.Hour}})
+			synctest.Wait()
+		})
+		assert.EqualValues(t, 1, got.Watchdog-got.WatchdogDone)
+		assert.NoError(t, lock.Release(t.Context()))
+	})
+}
