@@ -204,7 +204,9 @@ func TestFault_redisFailsDuringTheWait(t *testing.T) {
 	for name, call := range waitingCalls {
 		for _, how := range []string{"hangs", "is down"} {
 			inEachSetting(t, name+" "+how, func(t *testing.T, s *scene) {
-				time.AfterFunc(10*time.Millisecond, func() {
+				// By then, a waiter has sent its first heartbeat. That one opens a connection for
+				// pipelines, so it would take two ReadTimeouts to fail.
+				time.AfterFunc(100*time.Millisecond, func() {
 					s.hangs.Store(how == "hangs")
 					s.down.Store(how == "is down")
 				})
