@@ -11,7 +11,7 @@ import (
 )
 
 // Commit is that version.
-const Commit = "90f495e"
+const Commit = "0425b4d"
 
 // needHistory skips a test in a shallow clone, which does not have that version.
 func needHistory(t testing.TB, root string) {
