@@ -99,7 +99,7 @@ func TestCatalogue_rush(t *testing.T) {
 	}{
 		"the source hangs once":    {gap: 50 * ms, firstBuild: 5 * second, ready: 5 * second, builds: 1},
 		"a slow rebuild":           {gap: 50 * ms, firstBuild: 3 * second, ready: 3 * second, builds: 1},
-		"a rebuild hangs for good": {gap: 1700 * ms, firstBuild: time.Hour, ready: maxRebuild + second, builds: 2},
+		"a rebuild hangs for good": {gap: 1700 * ms, firstBuild: time.Hour, ready: time.Minute + second, builds: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -185,7 +185,7 @@ func TestCatalogue_buildIgnoresItsContext(t *testing.T) {
 		assert.ErrorIs(t, s.process(server).read(ctx, lasting(0)), context.DeadlineExceeded)
 
 		assert.NoError(t, s.process(server).read(t.Context(), lasting(0)))
-		assert.WithinDuration(t, start.Add(maxRebuild), time.Now(), 2*time.Second)
+		assert.WithinDuration(t, start.Add(time.Minute), time.Now(), 2*time.Second)
 	})
 }
 
@@ -196,6 +196,109 @@ func TestCatalogue_buildPanics(t *testing.T) {
 		c := s.process(redislocktest.NewServer(t))
 
 		assert.ErrorContains(t, c.read(t.Context(), lasting(0)), "no articles")
+		assert.NoError(t, c.read(t.Context(), lasting(0)))
+	})
+}
+
+// maxRebuild ends a build that hangs, and may leave a slow one more than a minute.
+func TestCatalogue_maxRebuild(t *testing.T) {
+	const build = 70 * time.Second
+	for name, test := range map[string]struct {
+		maxRebuild time.Duration
+		took       time.Duration
+		err        error
+	}{
+		"zero":  {took: time.Minute, err: redislock.ErrLockNotHeld},
+		"short": {maxRebuild: 5 * time.Second, took: 5 * time.Second, err: redislock.ErrLockNotHeld},
+		"long":  {maxRebuild: 2 * time.Minute, took: build},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := &source{first: lasting(build)}
+				c := s.process(redislocktest.NewServer(t))
+				c.maxRebuild = test.maxRebuild
+
+				start := time.Now()
+				assert.ErrorIs(t, c.read(t.Context(), lasting(0)), test.err)
+				assert.WithinDuration(t, start.Add(test.took), time.Now(), time.Second)
+			})
+		})
+	}
+}
+
+// A rebuild that still waits for a reader has left the queue when stop returns, and never builds.
+func TestCatalogue_stop_duringTheWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := redislocktest.NewServer(t)
+		s := &source{first: lasting(time.Second)}
+		c := s.process(server)
+		waiters := func() []redislock.Waiter {
+			info, err := c.locker.Inspect(t.Context(), c.key)
+			require.NoError(t, err)
+			return info.Waiters
+		}
+		reader, err := redislock.Obtain(t.Context(), server.Client(), c.key, catalogueTTL, c.options(true))
+		require.NoError(t, err)
+
+		request := make(chan error, 1)
+		go func() { request <- c.read(t.Context(), lasting(0)) }()
+		time.Sleep(time.Second)
+		require.Len(t, waiters(), 1)
+
+		c.stop()
+		assert.Empty(t, waiters())
+		assert.ErrorIs(t, <-request, context.Canceled)
+
+		require.NoError(t, reader.Release(t.Context()))
+		assert.Empty(t, server.Client().Keys(t.Context(), "*").Val())
+		assert.Zero(t, s.builds.Load())
+	})
+}
+
+// A process ends during a build that needs a moment to notice. Another process builds as soon as
+// that build has returned, and no earlier.
+func TestCatalogue_stop_duringTheBuild(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const notice = 300 * time.Millisecond
+		server := redislocktest.NewServer(t)
+		s := &source{first: func(ctx context.Context) error {
+			<-ctx.Done()
+			time.Sleep(notice)
+			return ctx.Err()
+		}}
+		client := server.Client()
+		c := s.process(server)
+		c.locker = redislock.New(client)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		require.ErrorIs(t, c.read(ctx, lasting(0)), context.DeadlineExceeded)
+		other := make(chan error, 1)
+		go func() { other <- s.process(server).read(t.Context(), lasting(0)) }()
+
+		start := time.Now()
+		c.stop()
+		require.NoError(t, client.Close())
+		assert.Equal(t, notice, time.Since(start))
+
+		assert.NoError(t, <-other)
+		assert.Equal(t, notice+time.Second, time.Since(start), "the second build takes a second")
+	})
+}
+
+// After stop, no rebuild begins, but a catalogue that another process has built is still read.
+func TestCatalogue_stop_withoutRebuild(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		server := redislocktest.NewServer(t)
+		s := &source{first: lasting(time.Second)}
+		c := s.process(server)
+
+		c.stop()
+		c.stop()
+		assert.ErrorIs(t, c.read(t.Context(), lasting(0)), errCatalogueStopped)
+		assert.Zero(t, s.builds.Load())
+
+		require.NoError(t, s.process(server).read(t.Context(), lasting(0)))
 		assert.NoError(t, c.read(t.Context(), lasting(0)))
 	})
 }
