@@ -12,7 +12,9 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/signal"
 	"sync"
+	"syscall"
 
 	"github.com/redis/go-redis/v9"
 	_ "modernc.org/sqlite"
@@ -24,7 +26,10 @@ import (
 func main() {
 	addr := flag.String("redis", "", "address of a Redis server, host:port (default: an embedded one)")
 	flag.Parse()
-	if err := run(context.Background(), *addr); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	defer stop()
+
+	if err := run(ctx, *addr); err != nil {
 		fmt.Fprintln(os.Stderr, "event:", err)
 		os.Exit(1)
 	}
