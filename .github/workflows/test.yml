@@ -16,6 +16,8 @@ jobs:
       matrix:
         go: ['1.25', '1.26']
         server:
+          - { image: 'redis:6.0', program: redis-server }
+          - { image: 'redis:6.2', program: redis-server }
           - { image: 'redis:7.0', program: redis-server }
           - { image: 'redis:7.4', program: redis-server }
           - { image: 'redis:8.2', program: redis-server }

@@ -35,13 +35,15 @@ func StartReplicas(t testing.TB) *Replicated {
 	t.Helper()
 	TakesLong(t)
 	start := func(args ...string) *Server {
-		// By default, a replica ends itself if its disk is full.
-		return Start(t, append(args, "--repl-diskless-sync-delay", "0", "--replica-ignore-disk-write-errors", "yes")...)
+		if !Before(7, 0) { // from then on, a replica ends itself by default if its disk is full
+			args = append(args, "--replica-ignore-disk-write-errors", "yes")
+		}
+		return Start(t, append(args, "--repl-diskless-sync-delay", "0")...)
 	}
 
 	r := &Replicated{t: t, Master: start()}
 	for range 2 {
-		r.Replicas = append(r.Replicas, start("--replicaof", "127.0.0.1 "+r.Master.port()))
+		r.Replicas = append(r.Replicas, start("--replicaof", "127.0.0.1", r.Master.port()))
 	}
 
 	for _, replica := range r.Replicas {

@@ -319,8 +319,7 @@ func TestRequest_withoutPermission(t *testing.T) {
 	t.Parallel()
 	redisServer := redistest.Start(t)
 	l := onReal(t, redisServer.Client())
-	rules := []any{"acl", "setuser", "muted", "on", ">secret", "~*", "+@all", "resetchannels", "-pubsub"}
-	require.NoError(t, l.rdb.Do(t.Context(), rules...).Err())
+	redisServer.SetUser("muted", "on >secret ~* +@all resetchannels -publish -pubsub")
 	muted := onReal(t, redisServer.Client(func(o *redis.Options) { o.Username, o.Password = "muted", "secret" }))
 	l.setHolders(holders{"1 me": h})
 	l.setWaiter(1, "you", fmt.Sprint("1 60000 ", l.now()+h.Microseconds(), " 7 pchannel"))

@@ -133,7 +133,8 @@ func (l *lockTest) setHolders(all holders) {
 	}
 
 	l.setBeside(all)
-	require.NoError(l, l.rdb.Do(l.Context(), "set", "key", "", "pxat", l.end(all)).Err())
+	require.NoError(l, l.rdb.Set(l.Context(), "key", "", 0).Err())
+	require.NoError(l, l.rdb.Do(l.Context(), "pexpireat", "key", l.end(all)).Err())
 	require.NoError(l, l.rdb.Do(l.Context(), "pexpireat", keysOf("key")[1], l.end(all)).Err())
 }
 

@@ -400,8 +400,7 @@ func TestWithPrefix(t *testing.T) {
 
 	var locks []*redislock.Lock
 	for _, service := range []string{"billing", "shipping"} {
-		user := []any{"ACL", "SETUSER", service, "on", ">secret", "~" + service + ":*", "&redislock:*", "+@all"}
-		require.NoError(t, admin.Do(t.Context(), user...).Err())
+		server.SetUser(service, "on >secret ~"+service+":* resetchannels &redislock:* +@all")
 		rdb := server.Client(func(o *redis.Options) {
 			o.Username = service
 			o.Password = "secret"

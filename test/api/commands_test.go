@@ -174,7 +174,9 @@ func TestScripts_outOfMemory(t *testing.T) {
 	_, err := redislock.Obtain(ctx, rdb, "other", ttl, nil)
 	assert.True(t, redis.IsOOMError(err), "got %v", err)
 	_, err = redislock.ObtainMulti(ctx, rdb, []string{"a", "b"}, ttl, &redislock.Options{FenceKey: "fence"})
-	assert.True(t, redis.IsOOMError(err), "got %v", err)
+	var reply redis.Error
+	require.ErrorAs(t, err, &reply)
+	assert.Regexp(t, "^"+redistest.ScriptError("OOM "), reply.Error())
 	requireGone(t, rdb, "other", "a", "b", "fence")
 	require.NoError(t, lock.Refresh(ctx, ttl, nil))
 	require.NoError(t, lock.Release(ctx))

@@ -172,6 +172,9 @@ func awaitSubscribers(t testing.TB, rdb *redis.Client, n int) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		channels, err1 := rdb.PubSubChannels(t.Context(), "*redislock:*").Result()
+		if !redistest.HasShardedChannels() {
+			return err1 == nil && len(channels) == n
+		}
 		ofCluster, err2 := rdb.PubSubShardChannels(t.Context(), "*redislock:*").Result()
 		return err1 == nil && err2 == nil && len(channels)+len(ofCluster) == n
 	}, patience, time.Millisecond)

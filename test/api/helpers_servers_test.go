@@ -10,7 +10,6 @@ import (
 
 	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
-	"github.com/stretchr/testify/require"
 
 	"github.com/bsm/redislock"
 	"github.com/bsm/redislock/internal/redistest"
@@ -107,11 +106,11 @@ func ringOf(t *testing.T, addrs ...string) *redis.Ring {
 // with "lock".
 func createUser(t *testing.T, server *redistest.Server, commands string) {
 	t.Helper()
-	user := []any{"acl", "setuser", "app", "on", ">secret", "~lock*", "&*"}
+	rules := "on >secret ~lock* &*"
 	for command := range strings.FieldsSeq(commands) {
-		user = append(user, "+"+command)
+		rules += " +" + command
 	}
-	require.NoError(t, server.Client().Do(t.Context(), user...).Err())
+	server.SetUser("app", rules)
 }
 
 // asApp makes a client log in as the user of createUser.

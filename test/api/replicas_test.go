@@ -389,8 +389,7 @@ func TestMinReplicas_waitIsForbidden(t *testing.T) {
 	t.Parallel()
 	server := redistest.Start(t)
 	admin := server.Client()
-	user := []any{"ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all", "-wait"}
-	require.NoError(t, admin.Do(t.Context(), user...).Err())
+	server.SetUser("app", "on >secret ~* &* +@all -wait")
 	rdb := server.Client(asApp)
 	for _, strategy := range []redislock.RetryStrategy{nil, redislock.FairQueue()} {
 		opt := &redislock.Options{MinReplicas: 1, RetryStrategy: strategy}

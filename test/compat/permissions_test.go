@@ -18,11 +18,11 @@ import (
 // permitted returns a client whose Redis user may run only these commands.
 func permitted(t *testing.T, server *redistest.Server, commands string) *redis.Client {
 	t.Helper()
-	rules := []any{"acl", "setuser", "app", "reset", "on", ">secret", "~*", "&*", "+hello", "+ping"}
+	rules := "reset on >secret ~* &* +hello +ping"
 	for command := range strings.FieldsSeq(commands) {
-		rules = append(rules, "+"+command)
+		rules += " +" + command
 	}
-	require.NoError(t, server.Client().Do(t.Context(), rules...).Err())
+	server.SetUser("app", rules)
 	return server.Client(func(o *redis.Options) {
 		o.Username = "app"
 		o.Password = "secret"
