@@ -89,5 +89,6 @@ func (r *rooms) add(name string, lock *redislock.Lock) *room {
 
 // close releases all rooms, so that other processes can open them at once. Call it when the process
 // ends, after http.Server.Shutdown and after all work in the rooms has returned. Shutdown waits
-// neither for WebSockets nor for goroutines of your own.
+// neither for WebSockets nor for goroutines of your own. Stop those by the context of the process,
+// because that of a room only ends with its lock.
 func (r *rooms) close(ctx context.Context) error { return r.watchdog.Release(ctx) }

@@ -5,6 +5,7 @@ import (
 	"log"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/bsm/redislock"
@@ -33,6 +34,7 @@ func (m *mailboxes) run(ctx context.Context) error {
 	})
 
 	var serving sync.WaitGroup
+	var gaveUp atomic.Bool // a call was waiting when ctx ended
 	for _, name := range m.names {
 		serving.Go(func() {
 			for ctx.Err() == nil {
@@ -40,6 +42,9 @@ func (m *mailboxes) run(ctx context.Context) error {
 				if err != nil && ctx.Err() == nil {
 					log.Println("not served:", err) // Redis would refuse every later call, too
 					return
+				}
+				if err != nil {
+					gaveUp.Store(true)
 				}
 				pause(ctx) // serve may fail at once, again and again
 			}
@@ -50,8 +55,17 @@ func (m *mailboxes) run(ctx context.Context) error {
 	// Kubernetes kills a process that has not ended 30 seconds after SIGTERM.
 	ending, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	return watchdog.Release(ending)
+	err := watchdog.Release(ending)
+	if gaveUp.Load() {
+		time.Sleep(timeToLeave)
+	}
+	return err
 }
+
+// timeToLeave is for calls that have given up waiting. If hundreds do that together, the library
+// takes them out of their queues in the background. A process that exits before that may be handed
+// locks, which then stay taken for their TTL.
+const timeToLeave = 3 * time.Second
 
 // pause waits for a moment, or until ctx ends.
 func pause(ctx context.Context) {

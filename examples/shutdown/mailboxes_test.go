@@ -2,11 +2,14 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/redis/go-redis/v9"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 
 	"github.com/bsm/redislock"
 	"github.com/bsm/redislock/internal/redistest"
@@ -33,5 +36,26 @@ func TestMailboxes_run(t *testing.T) {
 		assert.NoError(t, m.run(ctx))
 		assert.Equal(t, 3, served)
 		assert.Empty(t, client.Keys(t.Context(), "*").Val(), "all locks are released")
+	})
+}
+
+// A process is stopped while it waits for many more mailboxes than it has connections. It has left
+// all queues when run returns, so no lock can be handed to it after its exit.
+func TestMailboxes_run_stoppedWhileWaiting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		other := redistest.Simulated(t)
+		distance := redistest.Distance{RoundTrip: 20 * time.Millisecond}
+		client := redistest.Another(t, other, distance.Away, func(o *redis.Options) { o.PoolSize = 2 })
+		m := &mailboxes{locker: redislock.New(client)}
+		for i := range 50 {
+			lock, err := redislock.Obtain(t.Context(), other, fmt.Sprint(i), time.Hour, nil)
+			require.NoError(t, err)
+			m.names = append(m.names, lock.Key())
+		}
+
+		ctx, stop := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, stop)
+		assert.NoError(t, m.run(ctx))
+		assert.Empty(t, other.Keys(t.Context(), "*:queue:*").Val())
 	})
 }
