@@ -66,6 +66,14 @@ func (s *Server) SetUser(name, rules string) {
 	s.do(command...)
 }
 
+// NoChannels returns the rules of an ACL that forbid all channels.
+func NoChannels() string {
+	if Before(6, 2) {
+		return "-subscribe -publish"
+	}
+	return "resetchannels"
+}
+
 // ScriptError returns a regular expression for the beginning of the error of a script, if the
 // server has refused one of its commands with code. Redis 6 names the script first.
 func ScriptError(code string) string {

@@ -319,7 +319,7 @@ func TestRequest_withoutPermission(t *testing.T) {
 	t.Parallel()
 	redisServer := redistest.Start(t)
 	l := onReal(t, redisServer.Client())
-	redisServer.SetUser("muted", "on >secret ~* +@all resetchannels -publish -pubsub")
+	redisServer.SetUser("muted", "on >secret ~* +@all -pubsub "+redistest.NoChannels())
 	muted := onReal(t, redisServer.Client(func(o *redis.Options) { o.Username, o.Password = "muted", "secret" }))
 	l.setHolders(holders{"1 me": h})
 	l.setWaiter(1, "you", fmt.Sprint("1 60000 ", l.now()+h.Microseconds(), " 7 pchannel"))

@@ -18,7 +18,7 @@ import (
 // permitted returns a client whose Redis user may run only these commands.
 func permitted(t *testing.T, server *redistest.Server, commands string) *redis.Client {
 	t.Helper()
-	rules := "reset on >secret ~* &* +hello +ping"
+	rules := "reset on >secret ~* &* +hello +client +ping"
 	for command := range strings.FieldsSeq(commands) {
 		rules += " +" + command
 	}
