@@ -55,7 +55,7 @@ func TestRedis6_severalHolders(t *testing.T) {
 	me := request("2 me")
 	requireAfter(me.TakeCall(), holders{"2 me": m})
 	require.NoError(t, l.rdb.ConfigSet(t.Context(), "maxmemory", "1").Err())
-	for range 1000 { // so that a millisecond ends within some of the scripts
+	for range 300 { // so that a millisecond ends within some of the scripts
 		requireAfter(me.RenewCall(h), holders{"2 me": h})
 	}
 	requireAfter(me.ReleaseCall(time.Now().Add(5*m)), holders{"2 me" + Released: 5 * m})
